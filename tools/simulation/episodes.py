@@ -33,8 +33,8 @@ def _hold(site: Site, what: str, node: int, disk: int = 0) -> Use:
     return Attempt(site, Step(what, node, _LONG_S, disk=disk)).must_work("stuck", 2 * QUIET_S)
 
 
-def _must_refuse(site: Site, step: Step, judge: str, why: str) -> None:
-    if Use(site, step).worked():
+def _must_refuse(site: Site, step: Step, judge: str, why: str, device: Device | None = None) -> None:
+    if Use(site, step, device).worked():
         fail(judge, f"{site.nodes[step.node].name} permits {step.what} of disk {step.disk}, although {why}")
 
 
@@ -124,7 +124,9 @@ def double_use(site: Site, dice: random.Random) -> None:
     holder.end()
     _await_adoption(site)
     _maybe_restart(site, dice, 1)
-    _must_refuse(site, Step(dice.choice(uses), 1), "outdated-use", "its stack has missed the writes of node-0")
+    devices = site.nodes[1].boot.kernel.block.devices.values()
+    array = next((each for each in devices if each.lun is None), None)  # a member's raw sectors are never outdated
+    _must_refuse(site, Step(dice.choice(uses), 1), "outdated-use", "its stack has missed the writes of node-0", array)
     _must_refuse(site, Step("mount", 0), "two-writers", "the stack of node-1 still runs")
     stack.end()
     sleep(_NEWS_S)
