@@ -4,23 +4,29 @@
 from __future__ import annotations
 
 from tools.simulation.block import File
-from tools.simulation.scheduler import sleep, world
+from tools.simulation.scheduler import sleep, until, world
 from tools.simulation.site import Site
 from tools.simulation.steps import Step
 from tools.simulation.storage import STRANGER
 
 
 def mount_elsewhere(site: Site, step: Step) -> None:
-    """Let a machine without the product mount an ext4 with MMP, unless a node writes to that LUN."""
+    """Let a machine without the product mount an ext4 with MMP, as soon as no node writes to that LUN."""
+    end_s = world.now + step.for_s
     device = site.nodes[step.node].boot.kernel.block.target(site.luns, step.disk)
-    if device is None or (lun := device.lun) is None or lun.marks:
+    if device is None or (lun := device.lun) is None:
         return
-    if any(file.writes and file.device.lun is lun for kernel in site.judges.kernels for file in kernel.block.files):
+
+    def is_unwritten() -> bool:
+        files = (file for kernel in site.judges.kernels for file in kernel.block.files)
+        return not (lun.marks or any(file.writes and file.device.lun is lun for file in files))
+
+    if not until(is_unwritten, step.for_s / 2) or device.has_strayed():
         return
     world.say(STRANGER, f"mounts {lun.name} at sector {device.start}")
     site.counts["strangers"] += 1
     with lun.marked(device.start, STRANGER):
-        sleep(step.for_s)
+        sleep(end_s - world.now)
     world.say(STRANGER, "unmounts")
 
 

@@ -58,13 +58,13 @@ def _fall_silent(site: Site, node: int) -> None:
 # -- a node boots with a stack that runs already ---------------------------------------------------------------------
 
 
-def _boot_with_stack(site: Site, dice: random.Random) -> Use:
+def _boot_with_stack(site: Site, dice: random.Random, uses: tuple[str, ...] = ("mount", "fsconfig")) -> Use:
     """Reboot node-1. Its initramfs starts a stack before the gate."""
     node = site.nodes[1]
     node.power_off()
     sleep(1)
     node.power_on(install=False)
-    stack = Use(site, Step(dice.choice(("mount", "fsconfig")), 1, _LONG_S, twist="early"))
+    stack = Use(site, Step(dice.choice(uses), 1, _LONG_S, twist="early"))
     begin(site, Step("slow-look", 1, _NEWS_S, size_s=dice.choice((0.1, 3, 7))))
     sleep(1)
     assert stack.ready
@@ -82,7 +82,7 @@ def _await_adoption(site: Site) -> None:
 
 def adopted_use(site: Site, dice: random.Random) -> None:
     """The disk is free, so the stack gets its lease. It keeps that for as long as it runs, and no longer."""
-    stack = _boot_with_stack(site, dice)
+    stack = _boot_with_stack(site, dice, ("mount", "open", "fsconfig"))  # a raw open has no claim to keep its lease
     _await_adoption(site)
     until_joined(site)
     begin(site, Step("slow-look", 1, _NEWS_S, size_s=dice.choice((0.1, 7))))
