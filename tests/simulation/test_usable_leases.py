@@ -1,10 +1,14 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """A lease admits writers after its checks, or beside a use that was seen after its grant, and for no other reason."""
 
+import time
+
 import pytest
-from lab_site import TTL_S, hold, records, refusal, works
+from lab_site import TTL_S, check, hold, records, refusal, works
 
 from enforcer.keeper import watchdog_feeding
+from enforcer.workflow.disks.veto_checks import Vetoes
+from tools.rig import labels
 from tools.simulation import runs
 from tools.simulation.conditions import Fault
 from tools.simulation.disks import Disks
@@ -132,6 +136,17 @@ def test_the_mark_of_an_older_use_refuses_no_other_program_on_its_node(scans, sc
 
     scans(scan_s, 1000)
     check_at_installation(story)
+
+
+def test_a_dead_mark_on_a_slow_disk_is_read_twice_and_no_more(monkeypatch):
+    def story(site):
+        long_ago = int(time.time()) - 500
+        site.luns[0].labels[0] = labels.ext4_with_mmp("node-0", long_ago, long_ago)
+        assert works(site, "open"), site.nodes[0].refusals
+
+    quick = Vetoes._read
+    monkeypatch.setattr(Vetoes, "_read", lambda *given: (sleep(8.3), quick(*given))[1])
+    check(story)
 
 
 def test_a_live_mark_with_this_nodes_name_refuses_if_no_scan_finds_its_writer_here(scans):

@@ -192,13 +192,14 @@ class Vetoes:
             asked_s = time.monotonic()
             after = _seen(look, await self._disks.ask_in_turn(look.questions, in_order=0), theirs)
             self._judge(after, facts)
+            read_s = time.monotonic()
             for device, found in after.items():
                 for objection in marks.moved(before.get(device, ()), found):
                     if objection.owner not in own:
                         raise _Refused(device, objection)
                     await self._must_write_here(device, objection)
             pause_s = min(WATCH_S, self._unwatched_s(after, facts, asked_s, within_s=left_s() - _LAST_LOOK_S))
-            if time.monotonic() - asked_s > _FRESH_S:
+            if time.monotonic() - read_s > _FRESH_S:
                 pause_s = max(pause_s, _LAST_LOOK_S)  # the other marks have grown old during a scan
 
     async def _must_write_here(self, device: Device, objection: Objection) -> None:
