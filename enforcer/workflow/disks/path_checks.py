@@ -214,9 +214,11 @@ class PathChecks:
         return device.aliases if device is not None and device.resources else ()
 
     def _may_be_written(self, path: DiskPath) -> bool:
-        """Tell whether a lease lets programs write through the path, under a rule that enforces."""
+        """Tell whether programs may write through the path under a lease, and a rule enforces."""
         luns, devices = self._luns(path), self._devices
-        if not any(r.lun in luns and not grip.stale for r, grip in devices.table.grips.items()):
+        grips = [grip for r, grip in devices.table.grips.items() if r.lun in luns]
+        used = any(device.in_use for lun in luns for device in devices.on_lun(lun))
+        if not any(used or not grip.stale for grip in grips):  # an older use writes before its lease is usable
             return False
         rules = [devices.known[device.dev].guarding for lun in luns for device in devices.on_lun(lun)]
         return not devices.known[path.dev].device.system and any(each.guarded and not each.audit for each in rules)

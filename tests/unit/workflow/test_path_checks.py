@@ -17,6 +17,7 @@ from enforcer.model.lease import Denied, Granted
 from enforcer.model.resource import DevNum
 from enforcer.policy.rules import Defaults, Policy
 from enforcer.storage.system import SystemDevices
+from enforcer.storage.usage import Usage
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks import path_checks
 from enforcer.workflow.disks.devices import Devices
@@ -143,10 +144,15 @@ def test_a_path_that_cannot_be_opened_confirms_nothing(host):
     assert "no path confirms" in run(host.leases.paths.against(host.devices.known[SDD].device, LONG_S)).reason
 
 
-def test_a_path_that_returns_with_another_lun_under_a_lease_is_taken_offline(host):
+@pytest.mark.parametrize("older", [False, True], ids=["usable", "of an older use that is not proved"])
+def test_a_path_that_returns_with_another_lun_under_a_lease_is_taken_offline(host, older):
     async def scenario():
         host.state("sdb").write_text("transport-offline\n")
-        assert isinstance(await host.ask(), Granted)
+        if older:
+            host.devices.note_use(SDA, "written to", Usage(written=True))
+            assert await host.leases.take_in_use(host.devices.known[SDA].device, budget_s=LONG_S) is None
+        else:
+            assert isinstance(await host.ask(), Granted)
         host.array.behind[SDB] = C
         host.state("sdb").write_text("running\n")
         await host.rounds_until(lambda: host.alarms)
