@@ -416,7 +416,7 @@ class Reservations:
         # The first look may take minutes, and a use that begins without a reservation never gets one. This boot has
         # not written under a key here, so the kernel's own count of openers is enough.
         older = self._devices.uses.older
-        return any(older.seen_since(dev) or (older.may_write(dev) and older.is_open_for_itself(dev)) for dev in numbers)
+        return any(map(older.seen_since, numbers)) or older.any_open(numbers)
 
     def _names(self, lun: str) -> set[str]:
         """All names that the settings may have for it: a disk that an administrator has named has its WWN besides."""
