@@ -188,6 +188,11 @@ class PeerUses:
         """List the LUNs on which the last round has shown a use."""
         return self._by_lun.keys()
 
+    def live_on(self, lun: str) -> str:
+        """Name a use of a LUN by a node that was live in the last round, or return "". It asks nobody."""
+        live = [use for use in self._by_lun.get(lun, ()) if use.live]
+        return _sentence(_foremost(live)) if live else ""
+
     async def on_lun(self, lun: str, *, anew: bool) -> str:
         """Name a use that may last on any part of a LUN, or return "". Raises StoreUnavailable.
 

@@ -19,6 +19,8 @@ log = logging.getLogger(__name__)
 class _Uses(Protocol):
     def luns(self) -> Collection[str]: ...
 
+    def live_on(self, lun: str) -> str: ...
+
     async def on_lun(self, lun: str, *, anew: bool) -> str: ...
 
 
@@ -53,9 +55,10 @@ class Bystanders:
         """Keep the notes true: each ends with its lease or its use. Raises StoreUnavailable.
 
         ``unreserved``: the LUNs that are leased here without the reservation that the settings ask for.
+        A live node withdraws its use by itself, so only that of a silent one costs requests.
         """
         for lun in sorted({*self.spared, *unreserved}):
-            if lun in unreserved and (use := await self.on(lun)):
+            if lun in unreserved and (use := self._uses.live_on(lun) or await self.on(lun)):
                 self.spare(lun, use)
             else:
                 self.spared.pop(lun, None)
