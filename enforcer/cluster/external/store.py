@@ -332,13 +332,17 @@ class ExternalStore:
         return held
 
     async def _vouch_for_earlier_boots(self, leases: Iterable[HeldLease], end: float | None = None) -> bool:
-        """Tell the peer which stranded boots this machine has proven to be over. False if there is none."""
+        """Tell the peer which stranded boots this machine has proven to be over. False if it has taken none."""
         me = self.holder
         stranded = (held.lease.holder for held in leases if held.liveness is Liveness.STRANDED)
         boots = sorted({old.boot_id for old in stranded if old.node == me.node and me.follows(old.boot_id)})
-        for boot_id in boots:
-            body = {"node": me.node, "boot_id": boot_id, "by": f"{me.node}, which has booted again", "force": False}
-            self._read(await self._call("fenced", body, end), done=protocol.read_done)
+        try:
+            for boot_id in boots:
+                body = {"node": me.node, "boot_id": boot_id, "by": f"{me.node}, which has booted again", "force": False}
+                self._read(await self._call("fenced", body, end), done=protocol.read_done)
+        except StoreUnavailable as error:  # those leases stay, and must not keep this boot from adopting its own
+            log.warning("an earlier boot of this node keeps its leases: %s", error)
+            return False
         return bool(boots)
 
     # -- what befalls nodes --------------------------------------------------------------------------------------

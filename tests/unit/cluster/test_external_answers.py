@@ -7,6 +7,7 @@ import asyncio
 import json
 import os
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from lab_asking import Node
-from lab_script import OTHER, Json, Script, grant, lease, must_not_know, scripted
+from lab_script import ME, OTHER, Json, Script, grant, lease, must_not_know, scripted
 from lab_waiting import HANG_S, LONG_S, pass_s, until
 
 from enforcer.cluster.external import peer as external_peer
@@ -344,3 +345,24 @@ def test_modes_cover_as_they_do_elsewhere(tmp_path: Path) -> None:
         assert answer.leases[0].resource == ResourceId("a")
 
     play(tmp_path, to_authorise(grant("a")), scenario)
+
+
+def test_a_program_that_refuses_the_proof_of_a_reboot_does_not_keep_the_node_from_starting(tmp_path: Path) -> None:
+    def stranded(resource: str, boot_id: str) -> Json:
+        return lease(resource, liveness="stranded", holder={"node": ME.node, "boot_id": boot_id, "session": "s0"})
+
+    def says(request: Json) -> Json | None:
+        leases = [stranded("a", "proven"), stranded("b", "of-a-clone")]
+        last = {lun: {"node": ME.node, "token": 7} for lun in "ab"}
+        return {
+            "who": {"answer": "state", "leases": leases, "nodes": [], "fenced": [], "last": last},
+            "fenced": {"answer": "unknown", "reason": "only its fence device may say so", "remedy": ""},
+        }.get(request["call"])
+
+    async def scenario() -> None:
+        async with scripted(tmp_path, says) as (node, script):
+            node.store.holder = replace(ME, after=("proven",))
+            assert await node.store.forget_old_boots() == ()
+            assert [call["boot_id"] for call in script.calls if call["call"] == "fenced"] == ["proven"]
+
+    asyncio.run(scenario())
