@@ -127,7 +127,14 @@ def test_a_command_under_a_cut_keeps_it_awake_until_the_gate_is_off(machine):
     assert machine.sleeps()
 
 
-@pytest.mark.parametrize("text", ['[paths]\nrun_dir = "{}" # moved\n', "paths = {{ 'run_dir' = '{}' }}"])
+def test_a_file_of_promises_that_cannot_be_read_keeps_it_awake(machine):
+    (machine.run_dir / "promised.json").mkdir()
+    assert not machine.sleeps()
+
+
+@pytest.mark.parametrize(
+    "text", ['[paths]\nrun_dir = "{}" # moved\n', "paths = {{ 'run_dir' = '{}' }}", '[paths]\nrun_dir = """{}"""']
+)
 def test_another_run_directory_counts_too(machine, text):
     (machine.place / "enforcer.toml").write_text(text.format(machine.run_dir))
     assert machine.script("before", "usual") and machine.offers() is Guarantee.NONE
