@@ -71,7 +71,9 @@ def status_grid(data: Mapping[str, object], *, counters: bool = True) -> list[Ta
             f" ({text(lost, 'reason')})" if text(lost, "reason") else ""
         )
         worst = f"; a holder that cuts itself off is taken over within {_plain(lost.get('worst_takeover_s'))} s"
-        grid.add_row("if lost", cell(promise if text(lost, "guarantee") == "none" else promise + worst))
+        older = data.get("self_fencing_leases")
+        kept = f"; do not pause this machine: it has {_some(older, 'older lease')} with self-fencing" if older else ""
+        grid.add_row("if lost", cell(promise + (kept if text(lost, "guarantee") == "none" else worst)))
     programs = kernel.get("programs")
     count = len(programs) if isinstance(programs, list) else _plain(programs)
     trouble = bool(kernel.get("misses") or kernel.get("drops"))

@@ -13,8 +13,9 @@ from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
 from enforcer.model.clock import boot_ns
 from enforcer.model.disk_facts import FIRST_VERSION
-from enforcer.model.lease import Holder
+from enforcer.model.lease import SELF_FENCING, Holder
 from enforcer.model.left_out import without_login
+from enforcer.model.pools import is_pool
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.conflicts import Conflicts
@@ -122,9 +123,12 @@ def of_reservations(reservations: Reservations, watch: Watch, bystanders: Bystan
 
 
 def of_takeover(leases: Leases, promises: Promises, reservations: Reservations) -> Section:
-    """The leases that lack the guarantee which their next one would have."""
-    found = sorted(promises.lacking(leases.held(), reservations.would_try).items())
-    return {"no_takeover": [{"resource": str(each), "next": str(then)} for each, then in found]} if found else {}
+    """The leases that lack the guarantee which their next one would have, and the number that promise self-fencing."""
+    held = leases.held()
+    found = sorted(promises.lacking(held, reservations.would_try).items())
+    promising = sum(lease.guarantee in SELF_FENCING and not is_pool(lease.resource.lun) for lease, _ in held)
+    lacking = {"no_takeover": [{"resource": str(each), "next": str(then)} for each, then in found]} if found else {}
+    return {**lacking, **({"self_fencing_leases": promising} if promising else {})}
 
 
 def of_counters(requests: PendingRequests, reactions: _Counts, audit: AuditLog, tables: Tables) -> Section:
