@@ -58,6 +58,22 @@ MUTANTS = (
         f"{_USES}::test_a_disk_whose_lease_was_given_back_in_use_is_refused_from_that_moment",
     ),
     Mutant(
+        "withdrawn-cut-promised",
+        "A new lease promises nothing that the settings have withdrawn.",
+        "enforcer/cluster/_offers.py",
+        "    allowed = _next_note(run_dir, read)\n",
+        "    allowed = [*Guarantee]\n",
+        "tests/simulation/test_runs.py::test_no_judge_complains_about_a_story[lasting-edit]",
+    ),
+    Mutant(
+        "sleeps-under-a-promise",
+        "A machine does not sleep while a lease promises a cut or a reset.",
+        "enforcer/workflow/leasing/promises.py",
+        "write_promise_texts(self._run_dir, *now, held=held)",
+        "write_promise_texts(self._run_dir, *now)",
+        "tests/unit/workflow/test_promises_sleep.py::test_a_grant_on_its_way_keeps_it_awake_but_not_for_ever",
+    ),
+    Mutant(
         "one-member-armed",
         "All members of an older mirror are armed before the first grant.",
         "enforcer/workflow/leasing/promises.py",

@@ -17,7 +17,7 @@ from tools.simulation.scheduler import world
 
 @dataclass
 class _Grant:
-    """One lease in etcd. ``used``: its node has had a use there since. ``commands``: that the LUN has got since."""
+    """One lease in etcd. ``used``: its node has had a use there since. ``commands``: that its devices have got since."""
 
     lun: str
     part: str
@@ -55,9 +55,9 @@ class Beliefs:
                     grant.used = True
 
     def command(self, kernel: Kernel, device: Device, command: str) -> None:
-        """Note a command of the daemon to a disk."""
-        for (boot, _), grant in self._grants.items():
-            if boot == kernel.boot_id and device.lun and device.lun.name == grant.lun:
+        """Note a command of the daemon to a device. Marks count only once the cached blocks have gone."""
+        for grant in self._covering(kernel, device):
+            if command != "marks" or "flush" in grant.commands:
                 grant.commands.add(command)
 
     def of_usable(self, kernel: Kernel, device: Device) -> None:

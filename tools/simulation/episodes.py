@@ -237,6 +237,8 @@ def lasting_edit(site: Site, dice: random.Random) -> None:
     with _acts.edited(site.nodes[0], name):
         _acts.restart_both(site.nodes[0], dice)
         sleep(QUIET_S)
+        if set(_guarantees(site, 0).values()) != {"cut"}:
+            fail("no-promise", "the lease of the mounted disk has lost its cut")
         if site.setup.stack in ("disks", "partitions", "volumes") and dice.random() < 0.5:
             _must_promise(site, 1, guarantee)
         if dice.random() < 0.3:
