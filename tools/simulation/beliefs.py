@@ -17,7 +17,7 @@ from tools.simulation.scheduler import world
 
 @dataclass
 class _Grant:
-    """One lease in etcd. ``used``: its node has had a use there since. ``commands``: that its devices have got since."""
+    """One lease in etcd. ``used``: its node has had a use there since. ``commands``: to its devices since then."""
 
     lun: str
     part: str
