@@ -83,7 +83,7 @@ class Look:
     media: list[list[Device]]  # each by all its paths
     here: Callable[[], Local]
     questions: list[Question]
-    read_s: dict[DevNum, float] = field(default_factory=dict)  # monotonic clock, when each question was answered
+    read_s: dict[DevNum, float] = field(default_factory=dict)  # monotonic clock, when each medium was read
 
 
 class Vetoes:
@@ -136,6 +136,8 @@ class Vetoes:
 
         def read(paths: list[Device]) -> tuple[Device, tuple[Mark, ...]]:
             found = self._read(paths, here)
+            if found is None:
+                return paths[0], ()
             read_s[paths[0].dev] = time.monotonic()
             return found
 
@@ -170,6 +172,10 @@ class Vetoes:
                 look = self.look(wanted)
                 answers = await self._disks.ask_in_turn(look.questions, in_order=0)
             before = _seen(look, await self._renewed(look, answers), theirs)
+            if gone := self._gone(wanted, look):
+                return Denied(
+                    Standing.UNKNOWN, f"the disk of {gone} has gone before its marks were read", remedy="try again"
+                )
             if not any(before.values()):
                 return None
             for device, mark in _each(before):
@@ -181,6 +187,13 @@ class Vetoes:
         except _Refused as refused:
             return refused.denied()
         return None
+
+    def _gone(self, wanted: Collection[ResourceId], look: Look) -> str:
+        """Name a LUN of which nothing could be read. It must not return unchecked under a usable lease."""
+        tried = {r.lun for paths in look.media for r in paths[0].resources}
+        read = {r.lun for paths in look.media if paths[0].dev in look.read_s for r in paths[0].resources}
+        unread = sorted({r.lun for r in wanted} - read)
+        return next((lun for lun in unread if lun in tried or not self._devices.on_lun(lun)), "")
 
     async def _watch(
         self, look: Look, before: Looked, facts: Excuses, theirs: Collection[str], own: Collection[str]
@@ -355,8 +368,8 @@ class Vetoes:
             return False  # a disk of their group, which only LVM has open
         return self._uses.busy(device.dev) and not all(r in wanted for r in device.resources)
 
-    def _read(self, paths: list[Device], here: Callable[[], Local]) -> tuple[Device, tuple[Mark, ...]]:
-        """By the first path that can be read. Raises _Refused."""
+    def _read(self, paths: list[Device], here: Callable[[], Local]) -> tuple[Device, tuple[Mark, ...]] | None:
+        """By the first path that can be read. None if nobody can open any. Raises _Refused."""
         trouble: OSError | None = None
         for device in paths:
             try:
@@ -368,7 +381,7 @@ class Vetoes:
                     trouble = error
         if trouble is not None:
             raise _Refused(paths[0], _unread(trouble.strerror or os.strerror(trouble.errno or 0)))
-        return paths[0], ()
+        return None
 
 
 def _seen(look: Look, answers: Sequence[Any], but: Collection[str]) -> Looked:

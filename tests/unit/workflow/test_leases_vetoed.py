@@ -232,12 +232,15 @@ def test_a_store_that_does_not_answer_excuses_nobody(node: Node) -> None:
     run(story())
 
 
-def test_a_disk_that_cannot_be_read_is_refused_and_one_that_is_gone_is_not(node: Node) -> None:
+def test_a_disk_that_cannot_be_read_is_a_veto_and_one_that_has_gone_leaves_no_usable_lease(node: Node) -> None:
     async def story() -> None:
         node.disks.fail(Does.MARKS, SECOND)
         denied = await node.refused(node.there[SECOND])
         assert denied.veto == "unreadable" and "sdb: its contents cannot be read (Input/output error)" in denied.reason
         node.disks.fail(Does.MARKS, SECOND, errno.ENXIO)
+        denied = await node.refused(node.there[SECOND])
+        assert not denied.veto and "has gone" in denied.reason and node.state(SECOND) is GuardState.FREE
+        node.disks.first.clear()
         await node.take(node.there[SECOND])
 
     run(story())
@@ -328,5 +331,19 @@ def test_two_callers_of_one_disk_take_turns_and_are_both_refused(node: Node) -> 
         assert [denied.veto for denied in both] == ["ext4-mmp", "ext4-mmp"]
         await node.leases.release_unused()
         assert node.store.ours() == {} and A not in node.held()
+
+    run(story())
+
+
+def test_a_disk_that_is_deleted_during_its_grant_does_not_return_under_a_usable_lease(node: Node) -> None:
+    async def delete(call: str) -> None:
+        if call == "acquire":
+            node.devices.forget(node.there.pop(SECOND).dev)
+
+    async def story() -> None:
+        disk, node.store.during = node.there[SECOND], delete
+        await node.refused(disk)
+        node.add(disk)
+        assert node.store.ours() and node.state(SECOND) is GuardState.FREE
 
     run(story())
