@@ -48,7 +48,8 @@ def stays_the_holder(story, cluster, one, two):
     story.refused(two, ways.MOUNTS[0], story.part(two), "node-1")
     story.works(one, f"touch {ways.MOUNT_POINT}/f && sync {ways.MOUNT_POINT}/f")
     status = cluster.ask(one, "status")
-    assert (status["node"], status["version"], status["lost"]["guarantee"]) == ("node-1", __version__, "cut")
+    assert (status["node"], status["version"], status["lost"]["guarantee"]) == ("node-1", __version__, "none")
+    assert [each["guarantee"] for each in cluster.leases(one)] == ["cut"] and status["self_fencing_leases"] == 1
     assert [each["setting"] for each in status["pending"]] == ["lost.cut", "node.name"]
 
 
