@@ -57,7 +57,8 @@ def granted(cluster: Cluster, node: Node, since: int) -> list[str]:
     records = cluster.records(node)[since:]
     if failed := [r["reason"] for r in records if r["kind"] == "fence-failed"]:
         raise RefusedOrLate(failed[0])
-    return [r["kind"] for r in records if r.get("effect") != "refuse" and r["kind"] != "lease-gone"]
+    later = ("lease-gone", "mounted")  # they follow in the background
+    return [r["kind"] for r in records if r.get("effect") != "refuse" and r["kind"] not in later]
 
 
 @pytest.mark.ci
