@@ -61,13 +61,13 @@ def watched(story: Story, cluster: Cluster) -> Story:
     return story
 
 
-def until_fed(cluster: Cluster, node: Node) -> None:
+def until_fed(cluster: Cluster, node: Node, offers: str = "watchdog") -> None:
     """A keeper that has just started, or started anew, has told the kernel and the daemon of its session."""
     limit = pace.Limit(40)
     while True:
         said = cluster.ask(node, "status")
         left_s = said["keeper"]["deadline_in_s"] or 0
-        if left_s > 5 and said["lost"]["guarantee"] == "watchdog" and said["store"]["reachable"]:
+        if left_s > 5 and said["lost"]["guarantee"] == offers and said["store"]["reachable"]:
             return
         if limit.over():
             raise pace.TooLate(said, node.run("cat /run/keeper.log").out)
@@ -128,10 +128,13 @@ def test_the_next_keeper_takes_it_over_also_if_it_has_left_the_settings(
     watched.works(one, "kill -KILL $(pgrep -f -- '-m [e]nforcer.keeper.main')")
     time.sleep(W_S / 2 + 1)
     assert heir.wait(0) is None, heir.output()
-    until_fed(cluster, one)
+    until_fed(cluster, one, offers="none")
+    assert promised(cluster, "node-1") == {"watchdog"}, "the old lease keeps its promise"
     assert [each["setting"] for each in cluster.ask(one, "status")["pending"]] == ["lost.watchdog"]
     watched.works(one, f"sed -i 's/^#watchdog =/watchdog =/' {SETTINGS}; umount {ways.MOUNT_POINT}")
     cluster.wait_free(one, dev)
+    watched.works(one, cluster.cli("policy reload"), 120)
+    until_fed(cluster, one)
 
 
 @pytest.mark.ci
