@@ -17,7 +17,7 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import COPY, Claim, Denied, Granted, Guarantee, Lease, Standing
 from enforcer.model.lifecycle import Action
 from enforcer.model.pools import is_pool
-from enforcer.model.resource import Device, DevNum, Mode, ResourceId, UseKind
+from enforcer.model.resource import Device, Mode, ResourceId, UseKind
 from enforcer.model.steps import STORE
 from enforcer.model.volumes import CHANGE
 from enforcer.workflow._evidence.proofs import Checked, InUse, NoBlocks
@@ -43,7 +43,6 @@ from enforcer.workflow.reservations import pool_evictions
 
 PERMIT_NS = 10_000_000_000  # how long a permitted caller may take to reach its device before the permit is forgotten
 MOST_POOLS = 8  # among the facts of one lease, of which a store keeps 16
-_ENDED = Denied(Standing.UNKNOWN, "its use has ended meanwhile", remedy="try again")  # a lease would hinder its peers
 _CHANGED = Denied(Standing.UNKNOWN, "its lease or its reservation has changed meanwhile", remedy="try again")
 
 
@@ -88,7 +87,6 @@ class Taking:
         """Take all that ``need`` touches, or nothing, within ``budget_s`` seconds."""
         wanted = need.resources
         asked_ns = self._now_ns()
-        was_used = need.in_use and self._is_used(need.device.dev)
         if not need.in_use and (denied := self._sharing.of_readers(need.device, need.want, itself=True)):
             return denied
         await self.release_left_over(need.device, need.want)
@@ -105,7 +103,6 @@ class Taking:
                 or await self._check_cluster(need, budget_s - (self._now_ns() - asked_ns) / 1e9)
                 or await self._check_paths(need, budget_s - (self._now_ns() - asked_ns) / 1e9)
                 or await self._look_at_reservations(disks, need)
-                or (_ENDED if was_used and not self._is_used(need.device.dev) else None)
             )
             if settled:
                 return settled
@@ -192,10 +189,6 @@ class Taking:
         self._permit(leases, need)
         self._vetoes.cleans.used(leases, need.facts.get("kind", ""))
         return Granted(max(lease.token for lease in leases), leases, False)
-
-    def _is_used(self, dev: DevNum) -> bool:
-        uses = self._ledger.devices.uses
-        return uses.older.may_write(dev) or uses.in_use(dev)
 
     def _in_the_way(self, need: Need) -> Denied | None:
         """Say which use on this node keeps another from its lease. One that has begun needs it whatever readers do."""

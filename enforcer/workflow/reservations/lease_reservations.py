@@ -450,6 +450,8 @@ async def _if_evicted(member: Membership, in_use: bool) -> Denied | None:
             entry = await _read_entry(member)
         except EnforcerError as error:
             return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
+        if in_use and not member.in_use():
+            return Denied(Standing.UNKNOWN, f"{lun}: its use has ended meanwhile", remedy="try again")
     if entry is not None and entry.deposed and member.in_use():
         return Denied(Standing.UNKNOWN, f"{lun}: {DEPOSED}", remedy=f"umount it here; enforcer uses {quote(lun)}")
     return None
