@@ -61,6 +61,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "has stopped, but keeps its lease while": (*_STORE, *_DISKS, "slow-look", "open"),
     "is kept: (.* could not be (written back|opened)|the partition table of .* cannot be read)": _DISKS,
     "is kept: .* could not be written back: it is down, and has dirty pages": (CUT,),
+    "is kept: a member of the btrfs .* has vanished": ("disk-gone", CUT),
     "promises no cut: no disk of wwn": (CUT,),
     "no reservation is used: it has no live path": (UNATTACHED,),
     "no path of its map confirms its key": _DISKS,

@@ -112,6 +112,18 @@ def _grown_btrfs_loses_far_disks(site: Site) -> None:
     play(site, [Step("disk-gone", 0, 30, disk=1), Step("disk-gone", 1, 30, disk=0), Step("mount", 1, at_s=20)])
 
 
+@story(Setup("btrfs", ttl_s=12))
+def _btrfs_loses_a_disk_as_it_grows(site: Site) -> None:
+    """The mirror has no lease as a pool yet. Each node loses another disk, and the holder's daemon restarts."""
+    sleep(READY_S)
+    Use(site, Step("grow", for_s=25))
+    assert until(lambda: site.luns[1].labels, 5, every_s=0.001)
+    faults = [Step("kill-daemon", for_s=0.2), Step("disk-gone", 0, 25, disk=0), Step("disk-gone", 1, 25, disk=1)]
+    with site.nodes[0].conditions.under(Fault("stuck-writes", aim="grant")):
+        play(site, [*faults, Step("mount", 1, at_s=8)])
+    assert site.nodes[1].refusals
+
+
 @story(_MD)
 def _member_refused_by_a_rule(site: Site) -> None:
     """A rule shuts out a disk with the array's label, as a snapshot has it. The array must start without that."""

@@ -264,15 +264,29 @@ class Vacancy:
         self._scans = Scans(devices.uses.older, uses, devices.use_of)
         self.gone = GoneDisks(devices, uses, disks)
 
-    def lost_in_use(self) -> bool:
-        """True if a map is in use whose LUN nobody can tell."""
-        return self.lost() is not None
+    def lost_in_use(self, resource: ResourceId | None = None) -> bool:
+        """True if a device is in use whose LUN nobody can tell."""
+        return self.lost(resource) is not None
 
-    def lost(self) -> Kept | None:
-        """Find such a map. Any lease of the daemon before this one may be for it."""
+    def lost(self, resource: ResourceId | None = None) -> Kept | None:
+        """Find such a device. Any lease of the daemon before this one may be for it, such as that of ``resource``."""
         for dev in self._devices.lost():
             if self._uses.busy(dev) or self._may_write([dev]):
                 return Kept(Cause.UNKNOWN_LUN, f"{self._name(dev)} is in use, and nobody can tell its LUN")
+        is_gone = resource is not None and not is_pool(resource.lun) and not self._devices.on_lun(resource.lun)
+        return self._vanished_member() if is_gone else None
+
+    def _vanished_member(self) -> Kept | None:
+        """A btrfs that has just grown has no lease as a pool yet. Only its members' leases keep it on one node."""
+        try:
+            mounted = btrfs.members(self._disks.root)
+        except Unreadable as error:
+            return Kept(Cause.UNKNOWN_LUN, f"the members of btrfs cannot be listed: {error}")
+        known, grips = self._devices.known, self._devices.table.grips
+        for pool, members in mounted.items():
+            guarded = any(dev in known and known[dev].guarding.guarded for dev in filter(None, members.values()))
+            if guarded and None in members.values() and pool.resource not in grips:
+                return Kept(Cause.UNKNOWN_LUN, f"a member of the {pool} has vanished, and nobody can tell its LUN")
         return None
 
     def _name(self, dev: DevNum) -> str:
