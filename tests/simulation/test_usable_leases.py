@@ -4,7 +4,7 @@
 import time
 
 import pytest
-from lab_site import TTL_S, check, hold, records, refusal, works
+from lab_site import TTL_S, check, end, hold, records, refusal, works
 
 from enforcer.keeper import watchdog_feeding
 from enforcer.workflow.disks.veto_checks import Vetoes
@@ -102,6 +102,19 @@ def test_no_scan_brings_a_use_back_after_the_kernel_has_shown_its_disk_closed(sc
         assert works(site, "mount", 1)
 
     scans(15, 30)
+    check_at_installation(story)
+
+
+def test_a_use_that_ends_during_the_scan_of_its_release_keeps_no_lease(scans):
+    def story(site):
+        older = hold(site, "open")
+        assert until(lambda: is_leased(site), 10)
+        for _ in range(2):  # the first may be that of a round
+            assert site.nodes[0].conditions.wait_for("seen", 30)
+        end(older)
+        assert until(lambda: not is_leased(site), 6)
+
+    scans(0, *[4] * 9)
     check_at_installation(story)
 
 

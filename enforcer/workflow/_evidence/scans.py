@@ -36,7 +36,7 @@ class Scan(NamedTuple):
     """The result of a scan, for the devices that it has reported."""
 
     found: Mapping[DevNum, Usage]  # on the whole node
-    used: set[DevNum]  # also by counted files
+    used: set[DevNum]  # perhaps by counted files
     unsettled: bool  # another scan may tell more
 
 
@@ -77,7 +77,12 @@ class Scans:
         writers = self._counts.writers() if unclear & record.all_in(State.UNKNOWN, State.HIDDEN) else {}
         for dev in unclear:
             record.unclear(dev, began_ns, only_counted=_users(found[dev]) <= writers.get(dev, set()))
+        used = {dev async for dev in in_portions(used) if not self._is_over(dev)}
         return Scan(found, used, unsettled)
+
+    def _is_over(self, dev: DevNum) -> bool:
+        """Tell whether the kernel shows that a finding has ended, or is of a counted file."""
+        return self._record.state(dev) is State.CLOSED or self._record.is_closed(dev)
 
     async def confirm(self, dev: DevNum) -> bool:
         """Tell whether the use that was seen on a device goes on now, and note that. It needs no scan."""
