@@ -112,16 +112,26 @@ def _grown_btrfs_loses_far_disks(site: Site) -> None:
     play(site, [Step("disk-gone", 0, 30, disk=1), Step("disk-gone", 1, 30, disk=0), Step("mount", 1, at_s=20)])
 
 
-@story(Setup("btrfs", ttl_s=12))
-def _btrfs_loses_a_disk_as_it_grows(site: Site) -> None:
-    """The mirror has no lease as a pool yet. Each node loses another disk, and the holder's daemon restarts."""
+def _lose_a_disk_while_growing(site: Site, gone_s: float) -> None:
     sleep(READY_S)
     Use(site, Step("grow", for_s=25))
     assert until(lambda: site.luns[1].labels, 5, every_s=0.001)
-    faults = [Step("kill-daemon", for_s=0.2), Step("disk-gone", 0, 25, disk=0), Step("disk-gone", 1, 25, disk=1)]
+    faults = [Step("kill-daemon", for_s=0.2), Step("disk-gone", 0, gone_s, disk=0), Step("disk-gone", 1, 25, disk=1)]
     with site.nodes[0].conditions.under(Fault("stuck-writes", aim="grant")):
         play(site, [*faults, Step("mount", 1, at_s=8)])
     assert site.nodes[1].refusals
+
+
+@story(Setup("btrfs", ttl_s=12))
+def _btrfs_loses_a_disk_as_it_grows(site: Site) -> None:
+    """The mirror has no lease as a pool yet. Each node loses another disk, and the holder's daemon restarts."""
+    _lose_a_disk_while_growing(site, 25)
+
+
+@story(Setup("btrfs", ttl_s=12))
+def _disk_of_a_growing_btrfs_returns(site: Site) -> None:
+    """The same, but the holder's disk returns at once, under another name."""
+    _lose_a_disk_while_growing(site, 0.1)
 
 
 @story(_MD)

@@ -264,17 +264,19 @@ class Vacancy:
         self._scans = Scans(devices.uses.older, uses, devices.use_of)
         self.gone = GoneDisks(devices, uses, disks)
 
-    def lost_in_use(self, resource: ResourceId | None = None) -> bool:
+    def lost_in_use(self, *, unexplained: bool = False) -> bool:
         """True if a device is in use whose LUN nobody can tell."""
-        return self.lost(resource) is not None
+        return self.lost(unexplained=unexplained) is not None
 
-    def lost(self, resource: ResourceId | None = None) -> Kept | None:
-        """Find such a device. Any lease of the daemon before this one may be for it, such as that of ``resource``."""
+    def lost(self, *, unexplained: bool = False) -> Kept | None:
+        """Find such a device. Any lease of the daemon before this one may be for it.
+
+        ``unexplained``: the lease in question has had no use under this daemon, so it may be for a deleted disk too.
+        """
         for dev in self._devices.lost():
             if self._uses.busy(dev) or self._may_write([dev]):
                 return Kept(Cause.UNKNOWN_LUN, f"{self._name(dev)} is in use, and nobody can tell its LUN")
-        is_gone = resource is not None and not is_pool(resource.lun) and not self._devices.on_lun(resource.lun)
-        return self._vanished_member() if is_gone else None
+        return self._vanished_member() if unexplained else None
 
     def _vanished_member(self) -> Kept | None:
         """A btrfs that has just grown has no lease as a pool yet. Only its members' leases keep it on one node."""

@@ -246,7 +246,7 @@ class Releases:
         if not (self.idle(resource, held) or self._only_in_flight(resource, held)):
             if held.permits or self._has_files(resource):
                 held.kept = None
-            elif held.readopted and (lost := self._vacancy.lost(resource)):
+            elif held.readopted and (lost := self._vacancy.lost(unexplained=held.stale)):
                 _keep(held, lost)
             return False
         held.uncounted = held.uncounted or self._vacancy.needs_look(resource)
@@ -374,7 +374,7 @@ class Releases:
             permits=bool(held.permits) or self._for_pool(held),
             counted=any(map(used, devices)) or any(map(self._uses.zfs_may_reopen, devices)),
             inherited=held.readopted,
-            lun_unknown=held.readopted and self._vacancy.lost_in_use(resource),  # the look is not for free
+            lun_unknown=held.readopted and self._vacancy.lost_in_use(unexplained=held.stale),  # not for free
         )
 
     async def _part_strays(self, resource: ResourceId, held: Held) -> bool:
