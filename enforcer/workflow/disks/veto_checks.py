@@ -137,6 +137,7 @@ class Vetoes:
         def read(paths: list[Device]) -> tuple[Device, tuple[Mark, ...]]:
             found = self._read(paths, here)
             if found is None:
+                read_s.pop(paths[0].dev, None)
                 return paths[0], ()
             read_s[paths[0].dev] = time.monotonic()
             return found
@@ -172,10 +173,8 @@ class Vetoes:
                 look = self.look(wanted)
                 answers = await self._disks.ask_in_turn(look.questions, in_order=0)
             before = _seen(look, await self._renewed(look, answers), theirs)
-            if gone := self._gone(wanted, look):
-                return Denied(
-                    Standing.UNKNOWN, f"the disk of {gone} has gone before its marks were read", remedy="try again"
-                )
+            if denied := self._gone(wanted, look):
+                return denied
             if not any(before.values()):
                 return None
             for device, mark in _each(before):
@@ -186,14 +185,18 @@ class Vetoes:
                 await self._watch(look, before, facts, theirs, facts.owners.own if beside_own else ())
         except _Refused as refused:
             return refused.denied()
-        return None
+        return self._gone(wanted, look)
 
-    def _gone(self, wanted: Collection[ResourceId], look: Look) -> str:
-        """Name a LUN of which nothing could be read. It must not return unchecked under a usable lease."""
+    def _gone(self, wanted: Collection[ResourceId], look: Look) -> Denied | None:
+        """Refuse a LUN of which the last look could read nothing. It must not return unchecked under a usable lease."""
         tried = {r.lun for paths in look.media for r in paths[0].resources}
         read = {r.lun for paths in look.media if paths[0].dev in look.read_s for r in paths[0].resources}
-        unread = sorted({r.lun for r in wanted} - read)
-        return next((lun for lun in unread if lun in tried or not self._devices.on_lun(lun)), "")
+        for lun in sorted({r.lun for r in wanted} - read):
+            if lun in tried or not self._devices.on_lun(lun):
+                return Denied(
+                    Standing.UNKNOWN, f"the disk of {lun} has gone before its marks were read", remedy="try again"
+                )
+        return None
 
     async def _watch(
         self, look: Look, before: Looked, facts: Excuses, theirs: Collection[str], own: Collection[str]

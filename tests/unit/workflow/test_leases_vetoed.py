@@ -347,3 +347,15 @@ def test_a_disk_that_is_deleted_during_its_grant_does_not_return_under_a_usable_
         assert node.store.ours() and node.state(SECOND) is GuardState.FREE
 
     run(story())
+
+
+def test_a_disk_that_goes_while_its_mark_is_watched_has_not_passed(node: Node) -> None:
+    def go_after_one_read() -> None:
+        node.disks.fail(Does.MARKS, SECOND, errno.ENXIO)
+
+    async def story() -> None:
+        node.disks.write(SECOND, 0, mmp(OURS, written_s=time.time()))
+        node.disks.first[Does.MARKS, SECOND] = go_after_one_read
+        assert "has gone" in (await node.refused(node.there[SECOND])).reason
+
+    run(story())
