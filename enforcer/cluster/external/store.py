@@ -336,14 +336,15 @@ class ExternalStore:
         me = self.holder
         stranded = (held.lease.holder for held in leases if held.liveness is Liveness.STRANDED)
         boots = sorted({old.boot_id for old in stranded if old.node == me.node and me.follows(old.boot_id)})
-        try:
-            for boot_id in boots:
-                body = {"node": me.node, "boot_id": boot_id, "by": f"{me.node}, which has booted again", "force": False}
+        taken = False
+        for boot_id in boots:
+            body = {"node": me.node, "boot_id": boot_id, "by": f"{me.node}, which has booted again", "force": False}
+            try:
                 self._read(await self._call("fenced", body, end), done=protocol.read_done)
-        except StoreUnavailable as error:  # those leases stay, and must not keep this boot from adopting its own
-            log.warning("an earlier boot of this node keeps its leases: %s", error)
-            return False
-        return bool(boots)
+                taken = True
+            except StoreUnavailable as error:  # its leases stay, and must not keep this boot from adopting its own
+                log.warning("an earlier boot of this node keeps its leases: %s", error)
+        return taken
 
     # -- what befalls nodes --------------------------------------------------------------------------------------
 
