@@ -95,8 +95,8 @@ def test_a_rule_runs_its_commands_in_the_order_of_the_events(
     story: Story, one: Node, cluster: Cluster, telling: None
 ) -> None:
     dev = story.part(one)
-    for _ in range(2):
-        story.works(one, f"mount {dev} {ways.MOUNT_POINT} && umount {ways.MOUNT_POINT}")
+    for _ in range(2):  # the mount point of so short a mount is known only from mount(2)
+        story.works(one, f"{ways.BY_MOUNT2} {dev} {ways.MOUNT_POINT} && umount {ways.MOUNT_POINT}")
     limit, expected = pace.Limit(60), [f"{event} {ways.MOUNT_POINT}" for event in ("mounted", "gone")] * 2
     while (told := one.run("cat /run/told").out.splitlines()) != expected:
         if limit.over():
