@@ -50,8 +50,11 @@ class Scans:
 
     async def run(self, disks: DiskAccess, devices: Collection[DevNum] | None = None) -> Scan:
         """Scan all processes, and report these devices, or all. That may take minutes."""
-        record, counted = self._record, tuple(self._record.known if devices is None else devices)
-        closed = await asyncio.to_thread(lambda: {dev: self._counts.closed(dev) for dev in counted})
+        record = self._record
+        if devices is None:
+            closed = await asyncio.to_thread(self._closed, tuple(record.known))
+        else:
+            closed = self._closed(devices)  # without a wait, so that the releases of one round share a scan
         began_ns = boot_ns()
         found = await disks.looks.fresh()
         if devices is None:  # the record of a disk that has gone must not wait for the next disk with that number
@@ -79,6 +82,9 @@ class Scans:
             record.unclear(dev, began_ns, only_counted=_users(found[dev]) <= writers.get(dev, set()))
         used = {dev async for dev in in_portions(used) if not self._is_over(dev)}
         return Scan(found, used, unsettled)
+
+    def _closed(self, devices: Collection[DevNum]) -> dict[DevNum, int]:
+        return {dev: self._counts.closed(dev) for dev in devices}
 
     def _is_over(self, dev: DevNum) -> bool:
         """Tell whether the kernel shows that a finding has ended, or is of a counted file."""
