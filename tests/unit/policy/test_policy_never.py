@@ -160,7 +160,8 @@ def test_defaults_that_are_written_out_and_the_shipped_files_get_none():
 def config(tmp_path):
     (tmp_path / "50-site.toml").write_text(rule('fstype = "XFS"'))
     file = tmp_path / "enforcer.conf"
-    file.write_text(f'[store]\nendpoints = ["http://127.0.0.1:2379"]\n[paths]\npolicy_dirs = ["{tmp_path}"]\n')
+    paths = f'[paths]\npolicy_dirs = ["{tmp_path}"]\nrun_dir = "{tmp_path}"\n'
+    file.write_text(f'[store]\nendpoints = ["http://127.0.0.1:2379"]\n{paths}')
     return file
 
 

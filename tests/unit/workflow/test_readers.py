@@ -204,7 +204,7 @@ def test_a_device_whose_flag_cannot_be_set_gets_no_reader(court: Court, node: No
 def test_a_reader_without_its_reservation_stays_a_reader(
     court: Court, node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def take(_self: object, _leases: object) -> Denied:
+    async def take(_self: object, _leases: object, **_: object) -> Denied:
         return Denied(Standing.UNKNOWN, "not reserved")
 
     read(court)
