@@ -27,6 +27,7 @@ from unittest import mock
 
 from enforcer import settings
 from enforcer.cluster.etcd.http1 import Connection
+from enforcer.cluster.etcd.store import EtcdStore
 from enforcer.cluster.sanlock import area
 from enforcer.cluster.sanlock.store import SanlockStore
 from enforcer.daemon.assembly import Start, put_together
@@ -47,7 +48,7 @@ from tools.rig.disks import Disks
 from tools.rig.gate import AskingGate
 from tools.rig.group import make_group, map_of, place_of
 from tools.scaling import daemon
-from tools.scaling.joining import TTL_S, WITHIN_S, Joined, Server, join
+from tools.scaling.joining import CUT, TTL_S, WITHIN_S, Joined, Server, join
 
 T = TypeVar("T")
 _TURNS = 4  # of the loop, in which a piece of work hands over to the next
@@ -240,7 +241,8 @@ def _device(number: int, luns: bool) -> DevNum:
 def _machine(where: Path, joined: Joined, count: int, luns: bool) -> Start:
     store = "[store]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in joined.settings.items())
     (where / "policy.d/50-san.toml").write_text(daemon.POLICY.replace("multi_attached = false", ""))
-    (where / "enforcer.toml").write_text(daemon.SETTINGS.format(where=where) + store)
+    lost = CUT if isinstance(joined.other, EtcdStore) else ""  # as its stand-in for the keeper has it
+    (where / "enforcer.toml").write_text(daemon.SETTINGS.format(where=where) + store + lost)
     disks = Disks(where / "root")
     if luns:
         machine = many_luns.make(disks.root, 0, mounted=0)

@@ -34,6 +34,7 @@ from tools.lab.sanlock import SanlockHosts, create
 Server = str | SanlockHosts | ControlPlane  # a text is the URL of an etcd
 TTL_S = 600  # nobody renews a session here
 WITHIN_S = 120
+CUT = '[lost]\nhypervisor_pauses = "no"\ncut = "5s"\n'
 _TIERS = Tiers(cut_s=5)
 _OTHER = Holder("node-2", "boot-2", "session-2")
 
