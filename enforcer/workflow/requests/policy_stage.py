@@ -12,7 +12,16 @@ from dataclasses import replace
 from enforcer.kernel import abi
 from enforcer.model.intent import Intent, Judged, Source, Verdict
 from enforcer.model.resource import Device
-from enforcer.policy.engine import MULTIPATH_TARGET, Decision, Facts, PolicyVerdict, decide, under_guard
+from enforcer.policy.engine import (
+    MULTIPATH_TARGET,
+    Decision,
+    Facts,
+    Guarding,
+    PolicyVerdict,
+    decide,
+    guards,
+    under_guard,
+)
 from enforcer.policy.loops import decide_loop
 from enforcer.policy.rules import Policy
 from enforcer.policy.words import spelling
@@ -93,14 +102,15 @@ class PolicyStage:
         """The strictest decision over all devices of the set. What has to be leased becomes the request's device."""
         policy, intent, found = self._policy.now, request.intent, request.found
         facts = self._devices.facts(found.device, found.problem) if found.device else Facts(unresolved=found.problem)
-        decision = self._decide(policy, intent, facts, found)
+        of_map = self._guarding_of_map(request)
+        decision = self._decide(policy, intent, facts, found, of_map)
         if not found.others or found.device is None:
             return decision
         resources = set(found.device.resources if decision.action is not PolicyVerdict.PERMIT else ())
         beside = decision.beside_writer
         for device in found.others:
             facts = self._devices.facts(device, device.problem)
-            other = self._decide(policy, replace(intent, dev=device.dev, device=device), facts, found)
+            other = self._decide(policy, replace(intent, dev=device.dev, device=device), facts, found, of_map)
             if other.action is not PolicyVerdict.PERMIT:
                 resources |= set(device.resources)
             beside &= other.beside_writer
@@ -116,7 +126,25 @@ class PolicyStage:
         request.found = replace(found, device=whole)
         return replace(decision, beside_writer=beside)
 
-    def _decide(self, policy: Policy, intent: Intent, facts: Facts, found: Found) -> Decision:
+    def _guarding_of_map(self, request: Request) -> Guarding | None:
+        """Tell how the map of a table is guarded, if something can write through that table without asking again.
+
+        A rule such as ``vg:data`` names the map and not its disks, and pvmove takes a volume in use to another disk.
+        """
+        named, load = request.found.named, request.volume
+        if named is None or named.dev is None:
+            return None
+        known = self._devices.known.get(named.dev)
+        if known is not None and known.device.system:
+            return None
+        if load is None:
+            return known.guarding if known is not None and self._devices.uses.in_use(named.dev) else None
+        if load.passive and (known is None or not known.device.below):
+            return None  # its first table: whoever opens it is judged
+        coming = load.as_rules_see_it(named)
+        return guards(self._policy.now, coming, self._devices.facts(coming, coming.problem))
+
+    def _decide(self, policy: Policy, intent: Intent, facts: Facts, found: Found, of_map: Guarding | None) -> Decision:
         decision = decide(policy, intent, facts)
         by_default = decision.action is PolicyVerdict.REFUSE and not decision.rule
         if by_default and intent.device and intent.device.dev in found.retired and _can_be_leased(intent.device, facts):
@@ -124,4 +152,5 @@ class PolicyStage:
         known = self._devices.known.get(intent.device.dev) if intent.device else None
         if known is None:
             return decision
-        return under_guard(decision, known.guarding, facts.unresolved or known.device.problem)
+        guarding = known.guarding if known.guarding.guarded or known.device.system else of_map or known.guarding
+        return under_guard(decision, guarding, facts.unresolved or known.device.problem)
