@@ -39,6 +39,7 @@ def of_status(status: Status) -> list[Finding]:
         *_files(status),
         *map(_pending, mappings(status, "pending")),
         *_leases(status),
+        *map(_group_disk, mappings(status, "unguarded_group_disks")),
         *_gate(status),
     ]
 
@@ -51,6 +52,12 @@ def _outdated(stack: Status) -> Finding:
     loss = "reset this node, which loses all its" if stack.get("discard_resets") else "lose its"
     remedy = f"stop it before its next use: {stop}; or, to write least, {loss} unwritten data: {discard}"
     return finding("outdated-stack", text(stack, "stack"), text(stack, "message", SENTENCE), remedy)
+
+
+def _group_disk(entry: Status) -> Finding:
+    disk, group, rule = (text(entry, key) for key in ("disk", "group", "rule"))
+    said = f"{disk} has no rule, but belongs to the volume group {group}, whose volumes rule {rule} guards"
+    return finding("group-disk-unguarded", disk, said)
 
 
 def _modes(status: Status) -> Iterator[Finding]:

@@ -242,6 +242,9 @@ CODES: dict[str, Code] = {
         Verdict.BUT, "other nodes are not told of all unguarded uses", f"add rules for these disks, {_RELOAD}"
     ),
     "lun-without-rule": _warning(Verdict.BUT, "a shared LUN has no rule", f"add a rule for it, {_RELOAD}"),
+    "group-disk-unguarded": _warning(
+        Verdict.BUT, "a disk of a guarded volume group has no rule", f"add it to the group's rule, {_RELOAD}"
+    ),
     "rule-without-disk": _warning(
         Verdict.BUT, "a rule names a LUN that no node sees", f"correct the name, or remove it, {_RELOAD}"
     ),

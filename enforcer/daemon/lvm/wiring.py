@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
 from enforcer.daemon.lvm.volumes import Volumes
+from enforcer.workflow.volumes._unguarded_disks import UnguardedDisks
 from enforcer.workflow.volumes.parts import VolumeParts
 
 
@@ -17,12 +18,14 @@ class Lvm(Feature):
 
 
 def wire(base: Base, core: Core) -> Lvm:
-    parts = VolumeParts(core.client, core.devices, core.leases, base.volume_maps, base.recorder.notice)
+    unguarded = UnguardedDisks(core.devices, base.policy)
+    parts = VolumeParts(core.client, core.devices, core.leases, base.volume_maps, base.recorder.notice, unguarded.hear)
     volumes = Volumes(core.client, parts)
     return Lvm(
         volumes=volumes,
         reading={"group": volumes.verbs.group},
         acting={"handover": volumes.verbs.handover},
+        status=(unguarded.status,),
         on_leases=(volumes.handovers.hear, volumes.double_writes.hear),
         loops=(volumes.run,),
     )

@@ -41,8 +41,16 @@ class OldMaps:
     """Compares before each use, and every few seconds for people. ``names``: GROUP/VOLUME of what was old then."""
 
     def __init__(
-        self, devices: KnownDevices, maps: VolumeMaps, groups: Groups, uses: Uses, notice: Callable[[str, str], None]
+        self,
+        devices: KnownDevices,
+        maps: VolumeMaps,
+        groups: Groups,
+        uses: Uses,
+        notice: Callable[[str, str], None],
+        on_groups: Callable[[Iterable[Seen]], None] = lambda _: None,
     ) -> None:
+        """``on_groups`` hears of the groups that a regular look has read."""
+        self._on_groups = on_groups
         self._devices, self._maps, self._groups, self._uses, self._notice = devices, maps, groups, uses, notice
         self._tables: dict[DevNum, tuple[Device | None, VolumeTable | None]] = {}  # and at which look it was so
         self._known: tuple[Known, ...] | None = None  # the devices, when all tables were last read
@@ -133,6 +141,7 @@ class OldMaps:
                 found = await self._old_on(disks, now)
                 old.update(found.values())
                 used.update([found[dev] async for dev in in_portions(found) if self._uses.permitted(dev)])
+        self._on_groups(seen.values())
         used &= self.names  # for a moment it is so while LVM changes a volume here
         for name in sorted(used - self._told):
             way = f"vgcfgrestore --file FILE {name.partition('/')[0]}, or copy its data before the use ends"

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from enforcer.model.resource import ResourceId
 from enforcer.storage.lvm.maps import VolumeMaps
@@ -12,7 +12,7 @@ from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.volumes.double_writes import DoubleWrites
-from enforcer.workflow.volumes.groups import Groups
+from enforcer.workflow.volumes.groups import Groups, Seen
 from enforcer.workflow.volumes.needs import Needs
 from enforcer.workflow.volumes.old_maps import OldMaps
 from enforcer.workflow.volumes.upkeep import Upkeep
@@ -29,12 +29,13 @@ class VolumeParts:
         leases: Leases,
         maps: VolumeMaps,
         notice: Callable[[str, str], None],
+        on_groups: Callable[[Iterable[Seen]], None] = lambda _: None,
     ) -> None:
         self.devices, self.leases, self.maps = devices, leases, maps
         self.groups = Groups(devices, maps.disks, devices.copies.cover)
         self.wishes = Wishes(client)
         self.upkeep = Upkeep(devices, leases)
-        self.old_maps = OldMaps(devices, maps, self.groups, leases.uses, notice)
+        self.old_maps = OldMaps(devices, maps, self.groups, leases.uses, notice, on_groups)
         self.needs = Needs(client, devices, self.groups)
         self.double_writes = DoubleWrites(client.me, devices, leases, self.wishes, WriteCounts(maps.disks.root))
 
