@@ -1,0 +1,110 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A rule names a volume group, but not one of its disks. The volumes keep their leases, and the disk is reported."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from lab_court import TABLE, refuses
+from lab_node import SAN, SECOND, B, disk, run
+from lab_volumes import GROUP, Shared, X, linear, resource, volume
+
+from enforcer.health.own import of_status
+from enforcer.kernel.abi import GuardState
+from enforcer.model.intent import Effect
+from enforcer.model.resource import DevNum
+from enforcer.policy.rules import Match, RuleMode
+from enforcer.storage.dmtable import DmTable, DmTarget
+from enforcer.workflow.volumes._unguarded_disks import UnguardedDisks
+from enforcer.workflow.volumes.old_maps import OldMaps
+
+BY_GROUP = replace(SAN, id="group", match=Match(device=("vg:vg",)))
+
+
+@pytest.fixture
+def vg(court, monkeypatch):
+    shared = Shared(court, monkeypatch)
+    shared.activate(X, 100, 10)
+    court.rules(BY_GROUP)
+    assert shared.node.state(SECOND) is GuardState.UNGUARDED
+    return shared
+
+
+@pytest.mark.parametrize("mask", ["vg:vg", "lv:vg/x", "/dev/vg/x"])
+def test_a_volume_in_use_gets_no_new_sectors_before_their_lease(vg, mask):
+    vg.node.add(replace(volume(X, 100, 10), aliases=(mask,)))
+    vg.court.rules(replace(BY_GROUP, match=Match(device=(mask,))))
+
+    async def scenario():
+        await vg.use(X)
+        vg.written["x"] = 100, 20
+        theirs = vg.node.store.hold(resource("y"), extents=((110, 10),))
+        assert refuses(await vg.load(X, 100, 20))
+        del vg.node.store.records[theirs.resource, theirs.holder.node]
+        assert (await vg.load(X, 100, 20)).token and vg.leased("x") == ((100, 20),)
+
+    run(scenario())
+
+
+def test_the_mirror_of_pvmove_takes_a_lease(vg):
+    vg.written["m"] = 300, 10
+    mirror = DmTarget(0, 10, "mirror", f"core 1 1024 1 {SECOND} 300".encode())
+    vg.court.table = DmTable("vg-pvmove0", f"LVM-{GROUP}{'m' * 32}", DevNum(253, 7), (mirror,))
+    assert vg.court.judge(TABLE)[1].token and vg.leased("m") == ((300, 10),)
+
+
+@pytest.mark.parametrize("used", [False, True])
+def test_a_volume_of_a_whole_group_leases_its_disk_if_it_is_in_use(vg, used):
+    vg.court.whole_groups = ("vg",)
+    vg.node.count(X, uses=int(used))
+    assert run(vg.load(X, 100, 10)).effect is Effect.PERMIT
+    assert set(vg.node.store.ours()) == ({B} if used else set())
+
+
+@pytest.mark.parametrize("active", [False, True])
+def test_an_idle_volume_gets_its_table_while_another_node_uses_it(vg, active):
+    if not active:
+        vg.node.devices.forget(vg.node.there.pop(X).dev)
+    vg.node.store.hold(resource("x"), extents=((100, 10),))
+    assert run(vg.load(X, 100, 10)).effect is Effect.PERMIT and not vg.node.store.ours()
+
+
+def test_a_volume_of_another_group_needs_no_store(vg):
+    vg.court.rules(replace(BY_GROUP, match=Match(device=("vg:other",))))
+    vg.node.count(X, uses=1)
+    vg.court.table = DmTable("vg-x", f"LVM-{GROUP}{'x' * 32}", X, linear(100, 20))
+    assert vg.court.judge(TABLE)[1].effect is Effect.PERMIT and not vg.node.store.calls
+
+
+def watch(vg):
+    """Return a function that makes the regular look, and lists the subjects of the finding."""
+    node, parts = vg.node, vg.parts
+    unguarded = UnguardedDisks(node.devices, node.current)
+    maps = OldMaps(node.devices, parts.maps, parts.groups, node.leases.uses, lambda *_: None, unguarded.hear)
+
+    def subjects():
+        run(maps.look())
+        return [each.subject for each in of_status(unguarded.status()) if each.code == "group-disk-unguarded"]
+
+    return subjects
+
+
+@pytest.mark.parametrize("end", ["a rule", "a rule in mode off", "a local group", "no volume", "system", "sqlite"])
+def test_the_disk_is_reported_until_something_explains_it(vg, end):
+    subjects = watch(vg)
+    assert subjects() == [str(B)]
+    match end:
+        case "a rule":
+            vg.court.rules(BY_GROUP, SAN)
+        case "a rule in mode off":
+            vg.court.rules(BY_GROUP, replace(SAN, mode=RuleMode.OFF))
+        case "a local group":
+            vg.court.rules(replace(BY_GROUP, multi_attached=False))
+        case "no volume":
+            vg.node.devices.forget(vg.node.there.pop(X).dev)
+        case "system":
+            vg.node.add(disk(SECOND, "sdb", B, start=0, system="/"))
+        case "sqlite":
+            vg.node.devices.alone = True
+    assert subjects() == []
