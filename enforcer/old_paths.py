@@ -131,6 +131,7 @@ OLD_CODE = {
     "audit.reader": "_released.audit_reader",
     "history.scan": "_released.history_scan",
     "storage.reservations": "_released.storage_reservations",
+    "storage.vetoes.medium": "_released.storage_medium",
     "umount.units": "_released.umount_units",
     "uses.answer": "_released.uses_answer",
     "uses.managers": "_released.uses_managers",

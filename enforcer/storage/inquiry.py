@@ -17,13 +17,12 @@ from pathlib import Path
 
 from enforcer.model.resource import DevNum
 from enforcer.storage import candidates, hardware, names, paths, sysfs
+from enforcer.storage._commands import sending
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
 from enforcer.storage.two_commands import both
-from enforcer.storage.vetoes.medium import TRIES, data_in
 
-TIMEOUT_MS = 30_000  # as for the kernel's own commands: a time-out starts the error handling of the whole adapter
+TIMEOUT_MS = sending.COMMAND_MS
 _SHORT_PAGE = 252  # devices before SPC-3 read only the low byte of the length
-_ILLEGAL_REQUEST = 5
 _NO_UNIT = 0x1F  # peripheral device type
 _NOT_PASSED_ON = frozenset({errno.ENOTTY, errno.EOPNOTSUPP})
 
@@ -120,14 +119,14 @@ def _scsi(disks: DiskAccess, path: DiskPath) -> tuple[candidates.Candidate, ...]
 
 def _page(disk: OpenDisk, code: int, length: int) -> bytes | None:
     """Read a page of vital product data. None if no logical unit has it."""
-    for _ in range(TRIES):
-        status, sense, page = data_in(disk, struct.pack(">3BHx", 0x12, 1, code, length), length, TIMEOUT_MS)
-        if sense == _ILLEGAL_REQUEST or (not status and (len(page) < 4 or page[0] & _NO_UNIT == _NO_UNIT)):
-            return None
-        if not status:
-            whole = min(4 + int.from_bytes(page[2:4], "big"), 0xFFFF)
-            return page if whole <= length or length != _SHORT_PAGE else _page(disk, code, whole)
-    raise OSError(errno.EIO, f"INQUIRY failed with status {status:#x}")
+    try:
+        page = sending.scsi_in(disk, struct.pack(">3BHx", 0x12, 1, code, length), length)
+    except sending.Unsupported:
+        return None
+    if page is None or len(page) < 4 or page[0] & _NO_UNIT == _NO_UNIT:
+        return None
+    whole = min(4 + int.from_bytes(page[2:4], "big"), 0xFFFF)
+    return page if whole <= length or length != _SHORT_PAGE else _page(disk, code, whole)
 
 
 def _nvme(disks: DiskAccess, disk: Path, controller: Path) -> tuple[candidates.Candidate, ...]:
@@ -163,6 +162,7 @@ def descriptors(data: bytes) -> dict[int, bytes]:
 def _identify(controller: OpenDisk, nsid: int, what: int) -> bytes:
     answer = ctypes.create_string_buffer(_IDENTIFY_BYTES)
     command = bytearray(_ADMIN_COMMAND.pack(_IDENTIFY, nsid, ctypes.addressof(answer), _IDENTIFY_BYTES, what))
-    if status := controller.ioctl(_NVME_IOCTL_ADMIN_CMD, command):
-        raise OSError(errno.EIO, f"Identify failed with status {status:#x}")
-    return answer.raw
+    try:
+        return sending.nvme(controller, _NVME_IOCTL_ADMIN_CMD, command, answer, repeatable=True) or bytes(len(answer))
+    except sending.Unsupported as error:  # its errno would pass for a driver without commands
+        raise OSError(errno.EIO, f"Identify has failed: {error.strerror}") from None

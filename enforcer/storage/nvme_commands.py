@@ -7,19 +7,20 @@ A command that times out makes the driver reset its controller. So each gets the
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import errno
 import struct
 from typing import NamedTuple
 
+from enforcer.storage._commands import sending
 from enforcer.storage.disk_access import OpenDisk
 
 IOCTL_ID, IOCTL_ADMIN, IOCTL_IO = 0x4E40, 0xC0484E41, 0xC0484E43  # include/uapi/linux/nvme_ioctl.h
 IDENTIFY, GET_FEATURES, REPORT = 0x06, 0x0A, 0x0E
 SPC_TYPES = {0: 0, 1: 1, 2: 3, 3: 5, 4: 6, 5: 7, 6: 8}  # NVMe's number of a reservation type -> SCSI's
 _HOST_IDENTIFIER = 0x81
-_UNKNOWN = (0x01, 0x02)  # Invalid Opcode, Invalid Field
-_SHORT_IDENTIFIERS = 0x18  # Host Identifier Inconsistent Format
+_CONFLICT = 0x83
 _NO_NVME = frozenset({errno.ENOTTY, errno.EINVAL, errno.EOPNOTSUPP, errno.ENOSYS})
 _PAGE = 4096
 
@@ -66,45 +67,46 @@ class Namespace:
         self._disk, self._number = disk, number
 
     def send(self, opcode: int, cdw10: int, data: bytes) -> int:
-        """Send an I/O command with data. Returns its status."""
-        return self._command(IOCTL_IO, opcode, self._number, (cdw10, 0), data)[0]
+        """Send an I/O command with data. Returns 0, or the status of a conflict. ENOTSUP if it is not known."""
+        done = self._command(IOCTL_IO, opcode, self._number, (cdw10, 0), data, repeatable=False)
+        return _CONFLICT if done is None else 0
 
     def status(self) -> Status | None:
         """None if the namespace knows no reservations."""
-        extended, size = True, _PAGE
-        while True:
-            code, data = self._command(IOCTL_IO, REPORT, self._number, (size // 4 - 1, extended), bytes(size))
-            if extended and code in (_SHORT_IDENTIFIERS, *_UNKNOWN):
-                extended = False
-            elif code in _UNKNOWN:
-                return None
-            elif code:
-                raise OSError(errno.EIO, f"the reservation report failed with status {code:#x}")
-            elif (needed := report_bytes(data, extended=extended)) > size:
-                size = -(-needed // _PAGE) * _PAGE
-            else:
+        for extended in (True, False):  # a controller with identifiers of 64 bits refuses the extended form
+            with contextlib.suppress(sending.Unsupported):
+                data = self._report(_PAGE, extended)
+                while (needed := report_bytes(data, extended=extended)) > len(data):
+                    data = self._report(-(-needed // _PAGE) * _PAGE, extended)
                 return parse_report(data, extended=extended)
+        return None
 
     def capabilities(self) -> int:
         """The field RESCAP of Identify Namespace."""
-        code, data = self._command(IOCTL_ADMIN, IDENTIFY, self._number, (0, 0), bytes(_PAGE))
-        if code:
-            raise OSError(errno.EIO, f"Identify Namespace failed with status {code:#x}")
-        return data[31]
+        return self._read(IOCTL_ADMIN, IDENTIFY, self._number, (0, 0), _PAGE)[31]
 
     def host_identifier(self) -> bytes:
         """The identifier under which this path registers; empty if the controller does not tell."""
         for extended, size in ((1, 16), (0, 8)):
-            code, data = self._command(IOCTL_ADMIN, GET_FEATURES, 0, (_HOST_IDENTIFIER, extended), bytes(size))
-            if not code:
-                return data
+            with contextlib.suppress(sending.Unsupported):
+                return self._read(IOCTL_ADMIN, GET_FEATURES, 0, (_HOST_IDENTIFIER, extended), size)
         return b""
 
-    def _command(self, request: int, opcode: int, nsid: int, words: tuple[int, int], data: bytes) -> tuple[int, bytes]:
+    def _report(self, size: int, extended: bool) -> bytes:
+        return self._read(IOCTL_IO, REPORT, self._number, (size // 4 - 1, extended), size)
+
+    def _read(self, request: int, opcode: int, nsid: int, words: tuple[int, int], size: int) -> bytes:
+        if (data := self._command(request, opcode, nsid, words, bytes(size), repeatable=True)) is None:
+            raise OSError(errno.EIO, "a reservation refuses the command")
+        return data
+
+    def _command(
+        self, request: int, opcode: int, nsid: int, words: tuple[int, int], data: bytes, *, repeatable: bool
+    ) -> bytes | None:
         buffer = ctypes.create_string_buffer(data, len(data))
         command = Passthrough(opcode=opcode, nsid=nsid, addr=ctypes.addressof(buffer), data_len=len(data))
         command.cdw[0], command.cdw[1] = words
-        return int(self._disk.ioctl(request, command)) & 0x7FF, buffer.raw
+        return sending.nvme(self._disk, request, command, buffer, repeatable=repeatable)
 
 
 def namespace(disk: OpenDisk) -> Namespace | None:

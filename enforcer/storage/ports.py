@@ -15,21 +15,20 @@ from typing import Protocol
 from enforcer.model.reservation import Abilities, Kind, Report
 from enforcer.model.resource import DevNum
 from enforcer.storage import nvme_commands
+from enforcer.storage._commands import sending
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
 from enforcer.storage.nvme_commands import SPC_TYPES, Namespace, Status
 from enforcer.storage.paths import readable
 from enforcer.storage.vetoes import medium, reservation
 from enforcer.storage.vetoes.marks import Damaged
 
-COMMAND_MS = 30_000  # as for any other I/O: a command that times out starts the error handler, which stalls the host
-TRIES = 8  # each unit attention is told once, and several may wait
+COMMAND_MS = sending.COMMAND_MS
+TRIES = 8  # of what only a race makes fail
 SG_SCSI_RESET, _LUN_ONLY = 0x2284, 0x101  # SG_SCSI_RESET_DEVICE | SG_SCSI_RESET_NO_ESCALATE, include/scsi/sg.h
 _RESERVE_IN, _RESERVE_OUT = 0x5E, 0x5F
 _READ_KEYS, _READ_RESERVATION, _REPORT_CAPABILITIES = 0, 1, 2
 _REGISTER, _RESERVE, _PREEMPT, _PREEMPT_AND_ABORT, _REGISTER_AND_IGNORE = 0, 1, 4, 5, 6
-_SCSI_CONFLICT, _ILLEGAL_REQUEST, _UNIT_ATTENTION = 0x18, 5, 6
-_NVME_REGISTER, _NVME_ACQUIRE, _NVME_CONFLICT = 0x0D, 0x11, 0x83
-_NVME_UNKNOWN = (0x01, 0x02)  # Invalid Opcode, Invalid Field
+_NVME_REGISTER, _NVME_ACQUIRE = 0x0D, 0x11
 # SYNCHRONIZE CACHE(10) of one block, and WRITE(10) of none. In WRITE(6) and WRITE SAME, the length 0 writes data.
 _WITHOUT_DATA = (struct.pack(">B6xHx", 0x35, 1), struct.pack(">B9x", 0x2A))
 _NVME_TYPES = {spc: nvme for nvme, spc in SPC_TYPES.items()}
@@ -41,6 +40,17 @@ def unsupported(what: str = "it knows no reservations") -> OSError:
 
 def _taken() -> FileExistsError:
     return FileExistsError(errno.EEXIST, "a path has the key of another node or program")
+
+
+@contextmanager
+def _or_unsupported(*, changes: bool) -> Iterator[None]:
+    """Raise ENOTSUP for a command that the storage or the driver does not know."""
+    try:
+        yield
+    except sending.Unsupported:
+        raise unsupported("it refuses a reservation command") if changes else unsupported() from None
+    except OSError as error:
+        raise unsupported() if error.errno in sending.NOT_PASSED_ON else error from None
 
 
 class Port(Protocol):
@@ -119,7 +129,7 @@ class ScsiPort:
     def refuses(self) -> bool:
         for cdb in _WITHOUT_DATA:
             try:
-                if self._command(cdb, b"", sends=True) is None:
+                if not self._send(cdb, b"", repeatable=True):
                     return True
             except OSError as error:
                 if error.errno != errno.ENOTSUP:
@@ -128,7 +138,8 @@ class ScsiPort:
 
     def _read(self, action: int) -> bytes:
         cdb = struct.pack(">BB5xHx", _RESERVE_IN, action, medium.ANSWER_BYTES)
-        data = self._command(cdb, bytes(medium.ANSWER_BYTES), sends=False)
+        with _or_unsupported(changes=False):
+            data = sending.scsi_in(self._disk, cdb, medium.ANSWER_BYTES)
         if data is None:
             raise unsupported("it is reserved in the old way of SCSI-2")
         return data
@@ -137,22 +148,11 @@ class ScsiPort:
         data = struct.pack(">QQ4xB3x", key, other, persist)
         cdb = struct.pack(">BBB2xIx", _RESERVE_OUT, action, kind, len(data))
         repeatable = action in (_REGISTER, _REGISTER_AND_IGNORE) and key in (0, other)
-        return self._command(cdb, data, sends=True, repeatable=repeatable) is not None
+        return self._send(cdb, data, repeatable=repeatable)
 
-    def _command(self, cdb: bytes, data: bytes, *, sends: bool, repeatable: bool = False) -> bytes | None:
-        """Send a command; None for a conflict. ``repeatable``: again, if another node's reset has aborted it."""
-        for _ in range(TRIES):
-            try:
-                status, sense, answer = medium.command(self._disk, cdb, data, COMMAND_MS, sends=sends)
-            except OSError as error:
-                raise unsupported() if error.errno in medium.NO_SCSI else error from None
-            if status in (0, _SCSI_CONFLICT):
-                return None if status else answer
-            if sense == _ILLEGAL_REQUEST:
-                raise unsupported("it refuses a reservation command") if sends else unsupported()
-            if sense != _UNIT_ATTENTION and not (repeatable and status == medium.TASK_ABORTED):
-                break
-        raise OSError(errno.EIO, f"the storage answered with status {status:#x}")
+    def _send(self, cdb: bytes, data: bytes, *, repeatable: bool) -> bool:
+        with _or_unsupported(changes=True):
+            return sending.scsi_out(self._disk, cdb, data, repeatable=repeatable)
 
 
 class NvmePort:
@@ -205,12 +205,10 @@ class NvmePort:
         return self._send(_NVME_REGISTER, action | (3 << 30 if persist else 0), old, new)
 
     def _send(self, opcode: int, cdw10: int, key: int, other: int) -> bool:
-        status = self.namespace.send(opcode, cdw10, struct.pack("<QQ", key, other))
-        if status in _NVME_UNKNOWN:
-            raise unsupported("it refuses a reservation command")
-        if status not in (0, _NVME_CONFLICT):
-            raise OSError(errno.EIO, f"the storage answered with status {status:#x}")
-        return not status
+        try:
+            return not self.namespace.send(opcode, cdw10, struct.pack("<QQ", key, other))
+        except sending.Unsupported:
+            raise unsupported("it refuses a reservation command") from None
 
 
 def unregister(port: Port, keys: Collection[int], kind: Kind, spare: int, *, persist: bool) -> None:

@@ -31,11 +31,12 @@ from enforcer.kernel.tables import Tables
 from enforcer.kernel.upcall import UpcallServer
 from enforcer.model.resource import DevNum
 from enforcer.storage import dmtable
+from enforcer.storage._commands.sending import scsi_in
 from enforcer.storage.caches import BLKFLSBUF
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.lvm import label
 from enforcer.storage.vetoes.look import HEAD_BYTES
-from enforcer.storage.vetoes.medium import Disk, data_in
+from enforcer.storage.vetoes.medium import Disk
 from enforcer.storage.vetoes.reservation import PersistentReserveIn
 from enforcer.workflow.requests import self_test
 
@@ -137,7 +138,7 @@ class Floor:
     def _read(self, disk: DevNum, dev: DevNum) -> None:
         """Read what another node or the array can have changed. A group's text only if its header names a new one."""
         with self._disks.opened(disk, os.O_RDONLY | os.O_DIRECT) as whole:
-            data_in(whole, _INQUIRY, 252, BUDGET_S * 1000)
+            scsi_in(whole, _INQUIRY, 252)
             Disk(whole).reserve_in(PersistentReserveIn.READ_RESERVATION)
             whole.ioctl(BLKFLSBUF)
             head = whole.read(0, HEAD_BYTES)

@@ -14,10 +14,10 @@ from typing import Any
 
 from enforcer.model.resource import DevNum
 from enforcer.storage import caches
+from enforcer.storage._commands.sending import SgIo
 from enforcer.storage.disk_access import OpenDisk
 from enforcer.storage.usage import Usage, Writer
 from enforcer.storage.vetoes.look import HEAD_BYTES
-from enforcer.storage.vetoes.medium import SgIo
 from tools.rig import disks
 from tools.rig.array import ScsiPath
 from tools.rig.machine import naa, page83

@@ -1,0 +1,139 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The meaning of every answer of SCSI and NVMe. No I/O.
+
+Codes: SAM-5 5.3 (status), SPC-4 4.5 (sense) and 5.15.2.4 (ALUA), NVMe 2.0 3.3.3.2, include/scsi/scsi_status.h (host).
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from typing import NamedTuple
+
+
+class Outcome(Enum):
+    """The next step for the sender of a command."""
+
+    DONE = auto()
+    CONFLICT = auto()  # with a reservation
+    UNSUPPORTED = auto()
+    TRY_AGAIN = auto()
+    TRY_ANOTHER_PATH = auto()
+    FAILED = auto()
+
+
+class ScsiAnswer(NamedTuple):
+    """The status of the target, its sense data, and the status of this node's adapter."""
+
+    status: int
+    sense: bytes = b""
+    host: int = 0
+
+
+class NvmeAnswer(NamedTuple):
+    """The status field of a completion, without its phase bit."""
+
+    status: int
+
+
+class Meaning(NamedTuple):
+    """An outcome, and a clause for people."""
+
+    outcome: Outcome
+    says: str = ""
+    at_once: bool = False  # the cause has passed with this answer, so a few immediate tries come before the outcome
+    link_down: bool = False  # the path does not reach the LUN, so its registration may be gone when it returns
+
+
+_GOOD, _CHECK_CONDITION, _CONFLICT, _TASK_ABORTED = 0x00, 0x02, 0x18, 0x40
+_BUSY = (0x08, 0x28, 0x30)  # BUSY, TASK SET FULL, ACA ACTIVE
+_RECOVERED, _NOT_READY, _ILLEGAL_REQUEST, _UNIT_ATTENTION, _ABORTED_COMMAND = 0x1, 0x2, 0x5, 0x6, 0xB
+_NO_SUCH_LUN, _IN_TRANSITION = 0x2500, 0x040A
+_SOON_READY = (0x0401, 0x0407, 0x041D)  # becoming ready, operation in progress, configuration in progress
+_PORT_STATES = {0x040B: "is on standby", 0x040C: "is unavailable", 0x0412: "is offline"}
+_PASSIVE = (0x0400, 0x0402, 0x0403)  # the passive controller of an array without ALUA answers so
+_LINK_DOWN = (0x01, 0x0E, 0x0F, 0x14)  # DID_NO_CONNECT, DID_TRANSPORT_DISRUPTED, _FAILFAST, _MARGINAL
+_INTERRUPTED = (0x02, 0x05, 0x08, 0x0B, 0x0C, 0x0D)  # DID_BUS_BUSY, _ABORT, _RESET, _SOFT_ERROR, _IMM_RETRY, _REQUEUE
+
+_DO_NOT_RETRY = 0x4000
+_NVME_CONFLICT = 0x083
+_NVME_UNKNOWN = (0x001, 0x002, 0x018)  # Invalid Opcode, Invalid Field, Host Identifier Inconsistent Format
+_NVME_SOON_READY = (0x021, 0x082)  # Command Interrupted, Namespace Not Ready
+_ANA_STATES = {0x301: "has lost the namespace", 0x302: "is inaccessible"}
+_ANA_TRANSITION = 0x303
+_PATH_ERROR = 0x3  # a type of status codes
+
+_TRANSITION = Meaning(Outcome.TRY_AGAIN, "its port is in transition between two controllers")
+_NOT_READY_YET = Meaning(Outcome.TRY_AGAIN, "the storage is not ready")
+
+
+def classify(answer: ScsiAnswer | NvmeAnswer, *, repeatable: bool) -> Meaning:
+    """Tell what an answer means.
+
+    ``repeatable``: the command does no harm if it is executed twice. Any other command, such as a preemption, is only
+    tried again if the answer proves that it was not executed.
+    """
+    return _of_scsi(answer, repeatable) if isinstance(answer, ScsiAnswer) else _of_nvme(answer.status, repeatable)
+
+
+def sense_codes(sense: bytes) -> tuple[int, int]:
+    """Read the sense key, and ASC and ASCQ as one number, in fixed or descriptor format. Missing ones are 0."""
+    if len(sense) < 3:
+        return 0, 0
+    key, code = (sense[1], sense[2:4]) if sense[0] & 0x7F in (0x72, 0x73) else (sense[2], sense[12:14])
+    return key & 0xF, int.from_bytes(code.ljust(2, b"\0"), "big")
+
+
+def _of_scsi(answer: ScsiAnswer, repeatable: bool) -> Meaning:
+    if answer.status == _GOOD and answer.host:
+        if answer.host in _LINK_DOWN and repeatable:
+            return Meaning(Outcome.TRY_ANOTHER_PATH, link_down=True)
+        says = f"the adapter answered with status {answer.host:#x}"
+        return Meaning(Outcome.FAILED, says, at_once=repeatable and answer.host in _INTERRUPTED)
+    if answer.status == _GOOD:
+        return Meaning(Outcome.DONE)
+    if answer.status == _CONFLICT:
+        return Meaning(Outcome.CONFLICT, "a reservation refuses the command")
+    if answer.status in _BUSY:
+        return Meaning(Outcome.TRY_AGAIN, "the storage is busy")
+    says = f"the storage answered with status {answer.status:#x}"
+    if answer.status != _CHECK_CONDITION:
+        return Meaning(Outcome.FAILED, says, at_once=repeatable and answer.status == _TASK_ABORTED)
+    key, code = sense_codes(answer.sense)
+    says = f"{says}, sense {key:x}/{code >> 8:02x}/{code & 0xFF:02x}"
+    if key in (_NOT_READY, _UNIT_ATTENTION) and code == _IN_TRANSITION:
+        return _TRANSITION
+    deferred = answer.sense[:1] in (b"\x71", b"\xf1", b"\x73")  # the error of an earlier command, in this one's place
+    if key == _UNIT_ATTENTION or deferred:
+        return Meaning(Outcome.TRY_AGAIN, says, at_once=True)
+    if key == _RECOVERED:
+        return Meaning(Outcome.DONE)
+    if key == _ILLEGAL_REQUEST:
+        if code == _NO_SUCH_LUN:
+            return Meaning(Outcome.TRY_ANOTHER_PATH, link_down=True)
+        return Meaning(Outcome.UNSUPPORTED, says)
+    if key == _NOT_READY and code in _SOON_READY:
+        return _NOT_READY_YET
+    if key == _NOT_READY and code in (*_PORT_STATES, *_PASSIVE):
+        return Meaning(Outcome.TRY_ANOTHER_PATH, f"its port {_PORT_STATES.get(code, 'is not ready')}")
+    # QEMU aborts each command that its host forbids, so waiting for the end of an abort could last for ever.
+    return Meaning(Outcome.FAILED, says, at_once=repeatable and key == _ABORTED_COMMAND)
+
+
+def _of_nvme(status: int, repeatable: bool) -> Meaning:
+    code = status & 0x7FF
+    says = f"the storage answered with status {code:#x}"
+    if not code:
+        return Meaning(Outcome.DONE)
+    if code == _NVME_CONFLICT:
+        return Meaning(Outcome.CONFLICT, "a reservation refuses the command")
+    if code in _NVME_UNKNOWN:
+        return Meaning(Outcome.UNSUPPORTED, says)
+    if code == _ANA_TRANSITION:
+        return _TRANSITION
+    if code in _NVME_SOON_READY and not status & _DO_NOT_RETRY:
+        return _NOT_READY_YET
+    if code in _ANA_STATES:
+        return Meaning(Outcome.TRY_ANOTHER_PATH, f"its controller {_ANA_STATES[code]}")
+    if code >> 8 == _PATH_ERROR and repeatable:
+        return Meaning(Outcome.TRY_ANOTHER_PATH, says)
+    return Meaning(Outcome.FAILED, says)
