@@ -18,6 +18,7 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 from enforcer.cluster.claims import fence_command, may_take_over
+from enforcer.model._outlasting import all_keys
 from enforcer.model.lease import HOST, Guarantee, Holder, Liveness
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Mode, ResourceId
@@ -115,7 +116,7 @@ def unbarred(roster: Roster, step: Step) -> Roster:
 
 def foreign(report: Report) -> str:
     """Say which key or reservation is none of ours; "" if there is none."""
-    if strange := sorted(key for key in report.keys if not is_key(key)):
+    if strange := sorted(key for key in all_keys(report) if not is_key(key)):
         return f"the key {strange[0]:#x} is registered there, which is not ours"
     return f"it has a reservation of type {report.type}, which is not ours" if report.type not in (0, *Kind) else ""
 
@@ -304,7 +305,7 @@ def _to_preempt(roster: Roster, report: Report, goal: Goal, progress: Progress, 
         if h.liveness is Liveness.LIVE and h.lease.mode is not Mode.PR and report.type == Kind.WEAR
         if boot_of(h.lease.holder) not in {goal.me.boot, *registered, *goal.victims}
     }
-    keys = {key for key in report.keys - entitled if not any(same_node(key, node) for node in unlisted)}
+    keys = {key for key in all_keys(report) - entitled if not any(same_node(key, node) for node in unlisted)}
     if report.type == Kind.WE:
         keys -= progress.preempted - {report.holder}
     return tuple(sorted(keys, key=lambda key: (key == report.holder, key)))

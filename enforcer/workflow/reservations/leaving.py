@@ -6,6 +6,7 @@ from __future__ import annotations
 from dataclasses import replace
 from enum import Enum, auto
 
+from enforcer.model._outlasting import all_keys
 from enforcer.model.lease import Guarantee
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.roster import Boot, Member, Role, Roster, boot_of
@@ -31,7 +32,7 @@ def leave(roster: Roster, report: Report | None, me: Boot) -> tuple[Roster, tupl
     staying = others.entering(replace(mine, role=Role.IDLE)) if mine is not None and not mine.deposed else others
     if report is None:
         return staying, ()
-    own = {key for key in report.keys if same_node(key, key_of_node(me[0]))} - {m.key for m in others.members}
+    own = {key for key in all_keys(report) if same_node(key, key_of_node(me[0]))} - {m.key for m in others.members}
     if any(h.namesake == me[1] for h in roster.leases):  # another machine has this name, and so has such keys
         own &= {mine.key} if mine is not None else set()
     needed = any(m.deposed for m in others.members) or any(map(is_kept, own))

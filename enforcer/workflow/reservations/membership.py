@@ -14,6 +14,7 @@ from typing import TypeVar
 
 from enforcer.cluster.rosters import Rosters
 from enforcer.lost._eviction import Eviction
+from enforcer.model._outlasting import all_keys, stray_keys
 from enforcer.model.errors import EnforcerError, StoreUnavailable
 from enforcer.model.lease import Guarantee, Liveness
 from enforcer.model.request_clock import during, left_s, own_limits
@@ -79,7 +80,7 @@ class Membership:
 
     def own_keys(self, report: Report) -> set[int]:
         """The keys of this node, of whichever boot."""
-        return {key for key in report.keys if same_node(key, key_of_node(self.me[0]))}
+        return {key for key in all_keys(report) if same_node(key, key_of_node(self.me[0]))}
 
     def note(self) -> None:
         """Write down, before the first registration, that this boot may have keys there. Raises OSError."""
@@ -136,7 +137,7 @@ class Membership:
                 self.seen = report
                 if not attempt and report.keys - {self.entry.key if self.entry is not None else 0}:
                     goal = replace(goal, on_paths=await self.ports.keys_on_paths(report.keys))
-                now = replace(goal, me=self.newcomer(kept=any(map(is_kept, report.keys))), in_use=self.in_use())
+                now = replace(goal, me=self.newcomer(kept=any(map(is_kept, all_keys(report)))), in_use=self.in_use())
                 advance = partial(joining.advance, report=report, goal=now, progress=progress)
                 try:
                     with own_limits() if may_retry else contextlib.nullcontext():
@@ -156,7 +157,8 @@ class Membership:
                 is_first = step.reserve and not joining.needs_reservation(roster, self.me)
                 if is_first and bystanders is not None and (use := await bystanders.on(self.lun, anew=True)):
                     return BesideBystander(End.UNFIT, use)
-                progress = await self._do(step, progress, goal.on_paths | self.own_keys(report), method)
+                strays = stray_keys(report, progress.registered, progress.preempted)
+                progress = await self._do(step, progress, goal.on_paths | self.own_keys(report) | strays, method)
         except (OSError, EnforcerError) as error:
             return Step(End.UNFIT if self.unable else End.REFUSED, self.unable or why(error))
         finally:
@@ -204,15 +206,17 @@ class Membership:
         if report is not None and self.own_keys(report):
             self._luns.keys.add(self.lun)  # an older version has noted nothing
         roster, keys = await self.change(partial(leaving.leave, report=report, me=self.me))
-        if report is not None and keys and joining.foreign(report):
-            await self.ports.withdraw(keys)  # to preempt, a path would need our key in the place of fence_scsi's
-        elif report is not None and keys:
-            kind = Kind(report.type) if report.type in tuple(Kind) else Kind.WE
-            try:
+        try:
+            if report is not None and keys and joining.foreign(report):
+                await self.ports.withdraw(keys)  # to preempt, a path would need our key in the place of fence_scsi's
+                if report.holder in keys and (await self.ports.report()).holder in keys:
+                    return roster, None
+            elif report is not None and keys:
+                kind = Kind(report.type) if report.type in tuple(Kind) else Kind.WE
                 await self.ports.unregister(keys, kind, self.newcomer().key)
-            except OSError:
-                self.seen = None
-                return roster, None
+        except OSError as error:
+            self.seen = report if error.errno == errno.ENOTEMPTY else None
+            return roster, None
         self.left_keys = report is None or bool(self.own_keys(report).difference(keys))
         if not self.left_keys:
             self._luns.keys.remove(self.lun)
