@@ -11,6 +11,7 @@ from typing import TextIO
 from enforcer._control_client import Client
 from enforcer.audit.loose import mappings, text
 from enforcer.cli.output import Output
+from enforcer.model._outlasting import all_keys, holds, outlasts
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
 from enforcer.model.lease import Holder
@@ -47,17 +48,19 @@ class ClearKeys:
     def run(self, *, force: bool, answers: TextIO | None) -> set[int]:
         """Return the removed keys. Raises EnforcerError if a key stays. Without ``answers`` it does not ask."""
         report = self._report()
-        if not report.keys:
+        if not (listed := all_keys(report)):
+            if report.type:
+                raise self._still_reserved()
             self._output.line(f"{self._name} has no key")
             return set()
         own = self._leftovers.own(self._keys.lun, report)
         for line in self._listed(report, own):
             self._output.line(line)
-        keys = set(report.keys) if force else own
+        keys = set(listed) if force else own
         self._refuse_foreign(report)
         if keys:
             self._remove(report, keys, own, answers)
-        if report.keys - keys:
+        if listed - keys:
             hint = f"run it on each of these nodes; or, if none uses the LUN: {clear_command(self._keys.lun)} --force"
             raise EnforcerError(f"the keys of other nodes stay on {self._name}", hint=hint)
         return keys
@@ -69,7 +72,8 @@ class ClearKeys:
         if not all(self._leftovers.is_of_this_boot(self._keys.lun, key) for key in keys):
             self._output.line(_OF_OTHERS)
         if answers is not None:
-            self._output.prompt(f"Remove {'these keys' if keys == report.keys else 'those of this node'}? [yes/no] ")
+            which = "these keys" if keys == all_keys(report) else "those of this node"
+            self._output.prompt(f"Remove {which}? [yes/no] ")
             if answers.readline().strip().lower() not in ("y", "yes"):
                 raise EnforcerError("no key was removed", hint="--yes answers the question for a script")
             self._refuse_use()
@@ -77,8 +81,10 @@ class ClearKeys:
             after = self._keys.remove(keys, self._leftovers.node, report)
         except OSError as error:
             raise self._failed(error) from None
-        if gone := [f"{key:#x}" for key in sorted(keys - after.keys)]:
+        if gone := [f"{key:#x}" for key in sorted(keys - all_keys(after))]:
             self._record(f"reservation keys were removed from {self._name}", {"resource": self._keys.lun, "keys": gone})
+        if outlasts(after, keys):
+            raise self._still_reserved()
         if stay := after.keys & keys | self._leftovers.own(self._keys.lun, after):
             raise EnforcerError(f"the storage keeps the key {min(stay):#x} on {self._name}", hint="run it again")
         self._output.line(f"removed; {self._name} is {'still' if after.type else 'not'} reserved")
@@ -98,12 +104,17 @@ class ClearKeys:
             f"{self._name}: {error.strerror or 'no answer'}", hint="look at its paths, and run it again"
         )
 
+    def _still_reserved(self) -> EnforcerError:
+        hint = "release or clear it with sg_persist or nvme, or at the storage array"
+        return EnforcerError(f"the storage keeps a reservation on {self._name}, although its key has gone", hint=hint)
+
     def _listed(self, report: Report, own: Collection[int]) -> Iterator[str]:
         yield f"{self._name} is reserved ({report.type_name})." if report.type else f"{self._name} is not reserved."
-        for key in sorted(report.keys):
+        for key in sorted(all_keys(report)):
             whose = "this node in an earlier boot, or a clone" if key in own else for_terminal(owner(key, self._nodes))
             whose = "this node" if self._leftovers.is_of_this_boot(self._keys.lun, key) else whose
-            yield f"  {key:#018x}  {whose}{', holds the reservation' if report.held_by(key) else ''}"
+            whose += "" if key in report.keys else ", is not registered"
+            yield f"  {key:#018x}  {whose}{', holds the reservation' if holds(report, key) else ''}"
 
     def _refuse_foreign(self, report: Report) -> None:
         if is_foreign(report):

@@ -7,6 +7,7 @@ import shlex
 from collections.abc import Collection
 from dataclasses import dataclass
 
+from enforcer.model._outlasting import holds
 from enforcer.model.reservation import Report
 
 
@@ -43,7 +44,7 @@ def left_keys(
     clear = clear_command(lun)
     if report is None:
         return LeftKeys(lun, False, "the storage does not answer, so this node may still reserve it", f"later: {clear}")
-    if not any(map(report.held_by, own)):
+    if not any(holds(report, key) for key in own):
         return LeftKeys(lun, False, "a key of this node stays, and shuts nobody out", f"to remove it: {clear}")
     stays = "this node's reservation stays and shuts other machines out"
     if trouble:

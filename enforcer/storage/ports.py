@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import errno
 import struct
+import sys
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
+from enforcer.model._outlasting import outlasts
 from enforcer.model.reservation import Abilities, Kind, Report
 from enforcer.model.resource import DevNum
 from enforcer.storage import nvme_commands
@@ -27,7 +29,7 @@ TRIES = 8  # of what only a race makes fail
 SG_SCSI_RESET, _LUN_ONLY = 0x2284, 0x101  # SG_SCSI_RESET_DEVICE | SG_SCSI_RESET_NO_ESCALATE, include/scsi/sg.h
 _RESERVE_IN, _RESERVE_OUT = 0x5E, 0x5F
 _READ_KEYS, _READ_RESERVATION, _REPORT_CAPABILITIES = 0, 1, 2
-_REGISTER, _RESERVE, _PREEMPT, _PREEMPT_AND_ABORT, _REGISTER_AND_IGNORE = 0, 1, 4, 5, 6
+_REGISTER, _RESERVE, _RELEASE, _PREEMPT, _PREEMPT_AND_ABORT, _REGISTER_AND_IGNORE = 0, 1, 2, 4, 5, 6
 _NVME_REGISTER, _NVME_ACQUIRE = 0x0D, 0x11
 # SYNCHRONIZE CACHE(10) of one block, and WRITE(10) of none. In WRITE(6) and WRITE SAME, the length 0 writes data.
 _WITHOUT_DATA = (struct.pack(">B6xHx", 0x35, 1), struct.pack(">B9x", 0x2A))
@@ -136,6 +138,29 @@ class ScsiPort:
                     raise
         return False
 
+    def _release(self, key: int, kind: Kind, *, persist: bool) -> None:
+        """End a reservation that has outlasted ``key``, unless another node has taken it or joined it meanwhile."""
+
+        def is_held_alone() -> bool:
+            now = self.report()
+            return now.held_by(key) and (kind is not Kind.WEAR or now.keys == {key})
+
+        self.register(key, persist=persist, replacing=())
+        try:
+            try:
+                if is_held_alone():
+                    self._change(_RELEASE, kind, key, 0)
+            except OSError as error:
+                if error.errno != errno.ENOTSUP:  # on istgt, only the login that has reserved may release
+                    raise
+            if is_held_alone():
+                # This login takes the reservation. For a shared one, only the victim 0 does that.
+                self.preempt(key, 0 if kind is Kind.WEAR else key, kind, abort=False)
+                self.register(key, persist=persist, replacing=())
+                self._change(_RELEASE, kind, key, 0)
+        finally:
+            self.rekey(key, 0, persist=persist)
+
     def _read(self, action: int) -> bytes:
         cdb = struct.pack(">BB5xHx", _RESERVE_IN, action, medium.ANSWER_BYTES)
         with _or_unsupported(changes=False):
@@ -211,17 +236,40 @@ class NvmePort:
             raise unsupported("it refuses a reservation command") from None
 
 
-def unregister(port: Port, keys: Collection[int], kind: Kind, spare: int, *, persist: bool) -> None:
-    """Remove these keys, also from dead paths and from logins that are over. Raises OSError.
+def unregister(port: Port, keys: Collection[int], kind: Kind, spare: int, *, persist: bool) -> bool:
+    """Remove these keys, also from dead paths and from logins that are over, and end a reservation that only they hold.
 
-    No path can unregister another. So this one takes the ``spare`` key, preempts the others, and unregisters.
+    Tell whether that has taken a RELEASE. Raises OSError; ENOTEMPTY if the storage keeps a key or that reservation.
     """
+    ours, released = {*keys, spare}, False
+    # istgt may drop another node's key along with ours. That node, or one that it holds back, needs the reservation.
+    alone = kind is not Kind.WEAR or port.report().keys <= ours
+    before = sys.maxsize
+    while True:
+        _remove(port, keys, kind, spare, persist=persist)
+        report = port.report()
+        if alone and isinstance(port, ScsiPort) and outlasts(report, ours):
+            port._release(report.holder or spare, Kind(report.type), persist=persist)
+            report, released = port.report(), True
+        left = sum(key in ours for key in report.listed)
+        if not 0 < left < before:  # istgt removes only every second registration of a key
+            break
+        before = left
+    if outlasts(report, ours) or report.keys & ours:
+        raise OSError(errno.ENOTEMPTY, "the storage keeps a key or its reservation")
+    return released
+
+
+def _remove(port: Port, keys: Collection[int], kind: Kind, spare: int, *, persist: bool) -> None:
+    """No path can unregister another. So this one takes the ``spare`` key, preempts the others, and unregisters."""
     if isinstance(port, NvmePort) and len(keys) == 1 and port.rekey(min(keys), 0, persist=persist):
         return
     port.register(spare, persist=persist, replacing=keys)
     for key in keys:
         port.preempt(spare, key, kind, abort=False)
-    port.rekey(spare, 0, persist=persist)
+    for key in (spare, *keys):  # istgt may have given this path a key that it has preempted
+        if port.rekey(key, 0, persist=persist):
+            break
 
 
 @contextmanager

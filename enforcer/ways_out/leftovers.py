@@ -14,6 +14,7 @@ from functools import cached_property, partial
 from pathlib import Path
 
 from enforcer.lost.removals import read_removals
+from enforcer.model._outlasting import all_keys, bare_holder, outlasts
 from enforcer.model.left_keys import LeftKeys, left_keys
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Device
@@ -55,7 +56,7 @@ class Leftovers:
         """Pick this node's keys, of whichever boot. The note knows one even if the settings cannot be read."""
         note = self._notes.read(lun)
         names = [key_of_node(self.node), *([note.key] if note else [])]
-        return {key for key in report.keys if any(same_node(key, name) for name in names)}
+        return {key for key in all_keys(report) if any(same_node(key, name) for name in names)}
 
     def is_of_this_boot(self, lun: str, key: int) -> bool:
         """Tell whether a key is surely this machine's. Any other with its name may be a clone's."""
@@ -110,7 +111,7 @@ class Leftovers:
             trouble = "the storage keeps it"
         except OSError as error:
             trouble = error.strerror or "the storage has not answered"
-        own = self.own(keys.lun, report)
+        own = self.own(keys.lun, report) or ({report.holder} if outlasts(report, own) else set())
         return left_keys(keys.lun, report, own, trouble=trouble) if own else None
 
     def _added(self, disk: str) -> bool:
@@ -127,6 +128,8 @@ def _may_hold_back(report: Report, own: Collection[int], note: KeyNote | None) -
     Whoever evicts takes the reservation. So while the noted key holds it alone, the note is complete. Under WEAR,
     another node may have evicted somebody since, and have left in trust of our key.
     """
+    if bare_holder(report) in own:  # the node had given it up, unless it is kept
+        return is_kept(report.holder) or bool(note and note.evicted)
     if not any(map(report.held_by, own)):
         return False
     if note is None or note.evicted or report.type == Kind.WEAR:

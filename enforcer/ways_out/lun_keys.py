@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+from enforcer.model._outlasting import all_keys
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Device, DevNum
 from enforcer.storage import ports
@@ -29,7 +30,7 @@ _MOVE_S = 40.0  # the driver gives up before, so no command is left on its way
 
 def is_foreign(report: Report) -> bool:
     """Tell whether another program has a key or the reservation."""
-    return not all(map(is_key, report.keys)) or report.type not in (0, *Kind)
+    return not all(map(is_key, all_keys(report))) or report.type not in (0, *Kind)
 
 
 def owner(key: int, nodes: Iterable[str]) -> str:
@@ -104,4 +105,8 @@ class LunKeys:
 
 
 def _unregister(keys: Collection[int], kind: Kind, spare: int, port: Port) -> None:
-    ports.unregister(port, keys, kind, spare, persist=port.abilities().can_persist)
+    try:
+        ports.unregister(port, keys, kind, spare, persist=port.abilities().can_persist)
+    except OSError as error:
+        if error.errno != errno.ENOTEMPTY:  # the caller's next report shows what has stayed
+            raise

@@ -15,6 +15,7 @@ from enforcer.model.lease import Holder
 from enforcer.model.left_keys import LeftKeys, left_keys
 from enforcer.model.roster import Role
 from enforcer.storage.key_notes import KeyNotes
+from enforcer.storage.reservations import is_kept
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.reservations.lease_reservations import Reservations
 from enforcer.workflow.reservations.membership import Membership
@@ -60,7 +61,8 @@ class LeftVerb:
 def _left(member: Membership) -> LeftKeys:
     report = member.seen
     own = member.own_keys(report) if report is not None else ()
-    left = left_keys(member.lun, report, own, evicted=[each.node for each in member.evicted])
+    trouble = "" if member.evicted or any(map(is_kept, own)) else "the storage keeps it"
+    left = left_keys(member.lun, report, own, evicted=[each.node for each in member.evicted], trouble=trouble)
     if not (left.stands and member.evicted):
         return left
     # While the roster has an evicted boot, the daemon would reserve the LUN again.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tries on an idle LUN what the promise ``reservation`` needs. It changes only its own two keys, and writes no data.
+"""Tries on an idle LUN what the promise ``reservation`` needs. It changes only this node's keys, and writes no data.
 
 Each command is judged by what the storage reports afterwards, and not by its answer. A refusal can only be shown
 by a command without data, and some arrays that refuse writes let those pass, LIO for one. So a LUN is fit without it.
@@ -15,11 +15,14 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from enforcer.lost._eviction import Eviction
+from enforcer.model._outlasting import bare_holder, outlasts
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Lease
+from enforcer.model.left_keys import clear_command
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Device
 from enforcer.model.roster import Roster
+from enforcer.storage import ports
 from enforcer.workflow.reservations.joining import foreign
 from enforcer.workflow.reservations.lease_reservations import Reservations, shows
 from enforcer.workflow.reservations.lun_ports import ABORT_S, MOVE_S, why
@@ -63,6 +66,7 @@ class Trial:
         self._member = member = reservations.member(lease.resource.lun)
         self._ports, self._paths = member.ports, member.ports.paths()
         self._me, self._second_key = member.newcomer(), member.newcomer().key
+        self._keys = {self._me.key, self._second_key}
         self._method = method = member.method()
         self._aborts = method.eviction is Eviction.ABORT
         self._found = Findings(
@@ -133,6 +137,9 @@ class Trial:
         return f"it reports its reservation by {_names(self._paths)}"
 
     async def _no_keys(self) -> str:
+        found = await self._ports.report()
+        if bare_holder(found) in self._member.own_keys(found):  # as the test of an older version has left it
+            await self._member.leave()
         for report in await self._reports():
             _demand(not foreign(report), f"{foreign(report)}; it is left alone")
             _demand(report == Report(), f"a node of enforcer has left a key there; {shows(self._member.lun)}")
@@ -179,6 +186,8 @@ class Trial:
             for path in self._paths[:-1]:  # some arrays have one registration for all paths of an adapter
                 if await self._ports.rekey(path.dev, key, key):
                     await self._preempt(path, victim, kind)
+                    has_key = await self._ports.rekey(holding.dev, key, key)
+                    _demand(not has_key, f"after {command}, the preempted {holding.name} has the key of {path.name}")
                     self._preempted = holding
                     return f"{command} by {path.name} has removed the key of {holding.name}"
             await self._ports.rekey(holding.dev, victim, key)  # the storage registers hosts, and not paths
@@ -208,8 +217,8 @@ class Trial:
         await self._expect(self._held(kind))
 
     async def _release(self) -> str:
-        kind = Kind((await self._ports.report()).type or self._found.kind)
-        await self._ports.unregister([self._me.key], kind, self._second_key)
+        outlasted = await self._give_up(await self._ports.report())
+        _demand(not outlasted, "the reservation has outlasted its key")
         await self._expect(Report())
         return "the reservation ends with its key"
 
@@ -237,6 +246,9 @@ class Trial:
         if not self._unsure and self._member.entry is None:
             return
         await self._unregister()
+        with contextlib.suppress(OSError):
+            if outlasts(report := await self._ports.report(), self._keys):
+                await self._give_up(report)
         with contextlib.suppress(EnforcerError):
             await self._member.leave()
         try:
@@ -246,16 +258,25 @@ class Trial:
 
     async def _clean(self) -> str:
         _demand(not self._unsure, f"{_names(self._unsure)} may keep a key; enforcerd removes it when the path answers")
-        left = {self._me.key, self._second_key} & (await self._ports.report()).keys
+        report = await self._ports.report()
+        stays = outlasts(report, self._member.own_keys(report))
+        _demand(not stays, f"it stays reserved; try {clear_command(self._member.lun)}")
+        left = self._keys & report.keys
         _demand(not left, f"it keeps the key {min(left, default=0):#x}; remove that with sg_persist or nvme")
         return "no key of this test is left"
+
+    async def _give_up(self, report: Report) -> bool:
+        """Remove this test's keys and its reservation. Tell whether that has taken a RELEASE."""
+        kind, persist = Kind(report.type or self._found.kind), (await self._ports.abilities()).can_persist
+        command = partial(ports.unregister, keys=[self._me.key], kind=kind, spare=self._second_key, persist=persist)
+        return await self._ports.move(command, [path.dev for path in self._paths])
 
     async def _unregister(self) -> None:
         """A path gives up a key only if it has that very key."""
         for path in list(self._unsure):
             with contextlib.suppress(OSError):
                 listed = (await self._ports.by(path.dev, lambda port: port.report())).keys
-                for key in listed & {self._me.key, self._second_key}:
+                for key in listed & self._keys:
                     await self._ports.rekey(path.dev, key, 0)
                 self._unsure.remove(path)
 
