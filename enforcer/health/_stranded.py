@@ -50,10 +50,11 @@ def with_blockers(
 
 
 def findings(status: Mapping[str, object]) -> Iterator[Finding]:
+    spared = {text(missed, "node") for missed in mappings(status, "missed_keys")}
     for boot in mappings(status, "stranded"):
         node = text(boot, "node")
         said = f"{some(texts(boot, 'resources'))}: stranded, {node} is gone but may still write"
-        if boot.get("reserved"):
+        if boot.get("reserved") and node not in spared:
             said += f"; a use on a node with [lost] reservation evicts {node} first"
         yield finding("stranded", node, said, _to_free(boot, text(mapping(status, "store"), "kind")))
 

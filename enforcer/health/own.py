@@ -162,6 +162,10 @@ def _leases(status: Status) -> Iterator[Finding]:
         resource = text(lease, "resource")
         said = f"{resource} lacks automatic takeover by a {text(lease, 'next')} until its next mount"
         yield finding("no-takeover", resource, said)
+    for missed in mappings(status, "missed_keys"):
+        node = text(missed, "node")
+        said = f"{some(texts(missed, 'luns'))}: the storage keeps separate reservations for this node and {node}"
+        yield finding("reservations-separate", node, f"{said}, so this node does not evict {node}")
     for left in mappings(status, "reservations_left"):
         lun = text(left, "lun")
         yield finding("reservation-left", lun, f"{lun}: {text(left, 'why', SENTENCE)}", text(left, "remedy", SENTENCE))

@@ -128,6 +128,12 @@ CODES: dict[str, Code] = {
     "reservation-missing": _critical(
         Verdict.AT_RISK, "a LUN lacks its reservation", "to see the keys at the storage array: enforcer who"
     ),
+    "reservations-separate": _critical(
+        Verdict.AT_RISK,
+        "this node does not see another node's reservations",
+        "let the nodes reach the LUN by gateways that share their reservations, or take it out of reservation in "
+        "[lost]; until then, a takeover needs a fencing",
+    ),
     "daemon-older": _warning(
         Verdict.UNKNOWN,
         "this older enforcerd does not say what it guards; try enforcer who",

@@ -39,6 +39,7 @@ from enforcer.workflow.leasing.promises import Promises
 from enforcer.workflow.leasing.uncounted_uses import UncountedUses
 from enforcer.workflow.leasing.unleased_writers import UnleasedWriters
 from enforcer.workflow.reservations._bystanders import Bystanders
+from enforcer.workflow.reservations._comparison import Comparison
 from enforcer.workflow.reservations.lease_reservations import Reservations
 from enforcer.workflow.reservations.watch import Watch
 
@@ -95,6 +96,8 @@ def wire(
     paths = PathChecks(devices, disks, notice, killed=lock.killed(base.run_dir))
     checks = GrantChecks(peer_uses, RememberedCluster(store, me, change), uses, base.store_state, hear_refusal)
     leases = Leases(client, devices, uses, disks, reservations, tell, paths=paths, binding=binding, checks=checks)
+    deadlines = base.settings.store.deadlines()
+    comparison = Comparison(reservations, devices, store, base.reserved, deadlines, notice)
     watch = Watch(
         reservations,
         lambda: (lease for lease, _ in leases.held()),
@@ -103,9 +106,9 @@ def wire(
         evicted=leases.waivers.end,
         stop_others=RawUsers(devices, disks, base.run_dir, uses.writers, notice, base.start.cut).stop,
         shut_down=base.start.shut_down,
+        hear_rosters=comparison.hear,
     )
     leftovers = LeftoverMounts(leases.kept, devices, uses, disks, base.run_dir / "mounted-on-host")
-    every_s = base.settings.store.deadlines().renew_s
     return Leasing(
         core=Core(
             tables=tables,
@@ -124,6 +127,7 @@ def wire(
         status=(
             partial(status.of_leases, leases),
             partial(status.of_reservations, reservations, watch, bystanders),
+            comparison.status,
             partial(status.of_takeover, leases, promises, reservations),
             session.status,
             lambda: peer_uses.status(leases.held()),
@@ -134,7 +138,7 @@ def wire(
             leases.run,
             promises.run,
             partial(news.run, client.session.live),
-            partial(watch.run, every_s),
+            partial(watch.run, deadlines.renew_s),
             leftovers.run,
         ),
     )

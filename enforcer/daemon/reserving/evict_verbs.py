@@ -17,7 +17,7 @@ class EvictVerbs:
     """Each raises EnforcerError with what helps."""
 
     def __init__(self, reservations: Reservations, store: LeaseStore, luns: ReservedLuns) -> None:
-        self._reservations, self._luns, self._fence = reservations, luns, Fence(reservations, store)
+        self._reservations, self._luns, self._fence = reservations, luns, Fence(reservations, store, luns.missed)
 
     async def evict(self, request: Mapping[str, object]) -> Answer:
         """Answer only when the ``node`` is proven unable to write. It goes on if the peer goes away."""

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from enforcer.lost._eviction import Eviction
 from enforcer.policy import spellings
+from enforcer.storage._missed_keys import MissedKeys
 from enforcer.storage.key_notes import KeyNotes
 
 log = logging.getLogger(__name__)
@@ -40,6 +41,7 @@ class ReservedLuns:
     ) -> None:
         """``volatile``: a storage may be reserved although it forgets that when it loses power."""
         self.keys = KeyNotes(place, state_dir)
+        self.missed = MissedKeys(state_dir or place)
         self.place, self.volatile = place, volatile
         self.eviction = eviction
         self._patterns, _ = spellings.masks(tuple(patterns))  # people copy a WWN from lsblk here, too

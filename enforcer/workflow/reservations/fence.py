@@ -16,8 +16,9 @@ from enforcer.model.lease_names import is_name
 from enforcer.model.resource import Mode, ResourceId
 from enforcer.model.roster import Boot, Role, Roster, boot_of
 from enforcer.model.volumes import WISHES
+from enforcer.storage._missed_keys import MissedKeys
 from enforcer.storage.reservations import is_key, key_of_node, same_node
-from enforcer.workflow.reservations.joining import DEPOSED, End
+from enforcer.workflow.reservations.joining import DEPOSED, End, Goal
 from enforcer.workflow.reservations.lease_reservations import Reservations, shows
 from enforcer.workflow.reservations.lun_ports import why
 
@@ -39,7 +40,8 @@ class Access:
 class Fence:
     """All methods raise EnforcerError."""
 
-    def __init__(self, reservations: Reservations, store: LeaseStore) -> None:
+    def __init__(self, reservations: Reservations, store: LeaseStore, missed: MissedKeys | None = None) -> None:
+        self._missed = missed
         self._reservations, self._store = reservations, store
         self._one_at_a_time = asyncio.Lock()
 
@@ -72,6 +74,9 @@ class Fence:
             for lun in luns:  # the loser must not take the winner's other LUNs with it
                 if any(each.deposed and each.boot == boot_of(me) for each in rosters.get(lun, ())):
                     raise _unproven(node, lun, DEPOSED)
+            for lun in luns:  # the node must not lose one LUN to a fencing that is sure to fail at another
+                if self._has_missed(lun, node) and (trouble := await self._objection(lun, node)):
+                    raise _unproven(node, lun, trouble)
             for lun in luns:
                 if trouble := await self._evict(lun, node):
                     raise _unproven(node, lun, trouble)
@@ -87,6 +92,8 @@ class Fence:
             return "it uses that LUN"
         if not any(each.deposed for each in members) and not any(h.lease.mode is Mode.CW for h in roster.leases):
             return ""
+        if self._has_missed(lun, node):
+            return "the storage keeps separate reservations for the two nodes"
         try:
             report = await self._reservations.member(lun).ports.report()
         except OSError as error:
@@ -98,12 +105,21 @@ class Fence:
         admitted = sorted(key for key in perhaps_its if not report.refuses(key))
         return f"the key {admitted[0]:#x} may write there" if admitted else ""
 
+    def _has_missed(self, lun: str, node: str) -> bool:
+        return self._missed is not None and (lun, node) in self._missed.pairs
+
+    async def _objection(self, lun: str, node: str) -> str:
+        """Say why an eviction would be refused at once, or "". It changes nothing."""
+        member = self._reservations.member(lun)
+        victims = frozenset(_victims(await member.read(), node))
+        kind, nvme = member.ports.kind(shared=True), member.ports.nvme
+        return await member.objection(Goal(member.newcomer(), kind, victims=victims, force=True, nvme=nvme))
+
     async def _evict(self, lun: str, node: str) -> str:
         """Say why it has failed, or ""."""
         reservations = self._reservations
         roster = await reservations.member(lun).read()
-        victims = _leased(roster, node) | {m.boot for m in roster.members if m.node == node and m.role is not Role.IDLE}
-        if not victims:
+        if not (victims := _victims(roster, node)):
             return ""  # it has left meanwhile, or the last look tells what is wrong
         if denied := await reservations.look([ResourceId(lun)]):
             return denied.reason
@@ -112,6 +128,10 @@ class Fence:
         shared = any(h.lease.resource.path or h.lease.mode is Mode.CW for h in roster.leases)
         step = await reservations.evict_now(lun, victims, shared=shared, force=True)
         return "" if step.end is End.DONE else step.why
+
+
+def _victims(roster: Roster, node: str) -> set[Boot]:
+    return _leased(roster, node) | {m.boot for m in roster.members if m.node == node and m.role is not Role.IDLE}
 
 
 def _leased(roster: Roster, node: str) -> set[Boot]:

@@ -9,11 +9,12 @@ C. Only a key that was read before the store's word is preempted, and by name. A
 D. A lease is freed only when its holder's writes are known to have ended. A missing key does not prove that.
 E. The reservation stays while a deposed boot may still write (``leaving.py``).
 F. No key of another member is replaced, and nobody is evicted by a node that has one of its paths.
+G. Nobody is evicted by a node that has missed its key while it lived (``_comparison.py``), until the key shows.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 
@@ -142,12 +143,19 @@ def needs_reservation(roster: Roster, me: Boot) -> str:
     return ""
 
 
-def advance(roster: Roster, report: Report, goal: Goal, progress: Progress) -> tuple[Roster, Step]:
-    """The roster to write, and the step to do after that. ``report`` must be older than ``roster``."""
+def advance(
+    roster: Roster, report: Report, goal: Goal, progress: Progress, missed: Collection[str] = ()
+) -> tuple[Roster, Step]:
+    """The roster to write, and the step to do after that. ``report`` must be older than ``roster``.
+
+    ``missed``: the nodes whose keys the storage does not show to this one.
+    """
     if refusal := _against(roster, report, goal):
         return roster, refusal
     after = _barring(roster, report, goal)
     due = [m for m in after.members if m.role is Role.BARRED and _in_the_way(after, m, goal)]
+    if refusal := _against_unseen(roster, goal, due, missed):
+        return roster, refusal
     if not goal.leases and not due:
         return after, Step(End.DONE)
     if progress.patience and any(m.aborts and m == roster.member(m.boot) for m in due):
@@ -262,6 +270,16 @@ def _barring(roster: Roster, report: Report, goal: Goal) -> Roster:
 def _in_the_way(roster: Roster, barred: Member, goal: Goal) -> bool:
     """As long as a barred member has its leases, they keep other nodes off its sectors."""
     return barred.boot in goal.victims or not roster.leases_of(barred.boot)
+
+
+def _against_unseen(roster: Roster, goal: Goal, due: list[Member], missed: Collection[str]) -> Step | None:
+    """Find a node that no command of this one would shut out. An idle member needs none: it has never written."""
+    unlisted = (boot for boot in sorted(goal.victims) if roster.member(boot) is None and roster.leases_of(boot))
+    for boot in (*(member.boot for member in due), *unlisted):
+        if boot[0] in missed:
+            why = f"the storage keeps separate reservations for this node and {boot[0]}, so it cannot shut that one out"
+            return Step(End.REFUSED, f"{why}; once it is off: {fence_command(Holder(*boot, ''))}")
+    return None
 
 
 def _against_reserving(

@@ -35,6 +35,7 @@ from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.disks.unused import CACHES
 from enforcer.workflow.reservations import joining, leaving
 from enforcer.workflow.reservations._bystanders import BesideBystander, Bystanders
+from enforcer.workflow.reservations._named import is_named
 from enforcer.workflow.reservations.fitness import Fitness
 from enforcer.workflow.reservations.joining import DEPOSED, IN_USE, End, Goal, Step
 from enforcer.workflow.reservations.lun_ports import ABORT_S, LOOK_S, MOVE_S, UNANSWERED, LunPorts, why
@@ -135,7 +136,7 @@ class Reservations:
         return self._bystanders.spared.get(lun, "") if self._bystanders is not None else ""
 
     def _is_named(self, lun: str) -> bool:
-        return any(map(self._luns.named, self._names(lun))) and not self._devices.watched(lun)
+        return is_named(self._devices, self._luns, lun)
 
     async def look(self, resources: Iterable[ResourceId], *, in_use: bool = False) -> Denied | None:
         """Learn, before the store is asked, whether these LUNs can be reserved. Refuses one that has evicted this node.
@@ -417,11 +418,6 @@ class Reservations:
         # not written under a key here, so the kernel's own count of openers is enough.
         older = self._devices.uses.older
         return any(map(older.seen_since, numbers)) or older.any_open(numbers)
-
-    def _names(self, lun: str) -> set[str]:
-        """All names that the settings may have for it: a disk that an administrator has named has its WWN besides."""
-        disks = (device for device in self._devices.beside_volumes(lun) if not device.below)
-        return {lun, *(r.lun for disk in disks for r in (*disk.resources, *disk.former))}
 
 
 def shows(lun: str) -> str:

@@ -138,7 +138,7 @@ class Membership:
                 if not attempt and report.keys - {self.entry.key if self.entry is not None else 0}:
                     goal = replace(goal, on_paths=await self.ports.keys_on_paths(report.keys))
                 now = replace(goal, me=self.newcomer(kept=any(map(is_kept, all_keys(report)))), in_use=self.in_use())
-                advance = partial(joining.advance, report=report, goal=now, progress=progress)
+                advance = partial(self._advance, report=report, goal=now, progress=progress)
                 try:
                     with own_limits() if may_retry else contextlib.nullcontext():
                         roster, step = await self.change(advance)
@@ -188,7 +188,7 @@ class Membership:
         try:
             report = await self.ports.report()
             goal = replace(goal, on_paths=await self.ports.keys_on_paths(report.keys), in_use=self.in_use())
-            return joining.advance(await self.read(), report, _by(self.method(), goal), Progress())[1].why
+            return self._advance(await self.read(), report, _by(self.method(), goal), Progress())[1].why
         except (OSError, EnforcerError) as error:
             return why(error)
 
@@ -222,6 +222,12 @@ class Membership:
             self._luns.keys.remove(self.lun)
         await self._luns.keys.flush()
         return roster, report
+
+    def _advance(self, roster: Roster, report: Report, goal: Goal, progress: Progress) -> tuple[Roster, Step]:
+        """Decide the next step. A node whose key shows now may be evicted again: the storage has been repaired."""
+        missed = self._luns.missed
+        missed.pairs -= {(self.lun, each.node) for each in roster.members if report.held_by(each.key)}
+        return joining.advance(roster, report, goal, progress, missed.on(self.lun))
 
     async def _do(self, step: Step, progress: Progress, replacing: Collection[int], method: Method) -> Progress:
         """Send a step. ``replacing``: the keys that a registration may replace. Raises OSError, StoreUnavailable."""

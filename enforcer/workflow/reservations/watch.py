@@ -42,6 +42,7 @@ class Watch:
 
     ``evicted(lun)`` hears of an eviction, also while the store is away. ``stop_others(lun, used, shut_down)`` follows,
     with the devices that are in use, and those whose filesystems have been shut down.
+    ``hear_rosters`` gets those of each round, or None if the store has not answered.
     """
 
     def __init__(
@@ -54,7 +55,9 @@ class Watch:
         evicted: Callable[[str], None] = lambda _: None,
         stop_others: Callable[[str, list[DevNum], set[DevNum]], Awaitable[None]] | None = None,
         shut_down: ShutDown | None = None,
+        hear_rosters: Callable[[Mapping[str, tuple[Member, ...]] | None], None] = lambda _: None,
     ) -> None:
+        self._hear_rosters = hear_rosters
         self._shut_down = shut_down or self._shut_down_mounts
         self._evicted = evicted
         self._stop_others = stop_others
@@ -114,6 +117,7 @@ class Watch:
             self._told = await reservations.rosters.all()
         except EnforcerError:
             self._told = None
+        self._hear_rosters(self._told)
         leases = [lease for lease in self._held() if not is_pool(lease.resource.lun)]
         promised = {lease.resource.lun for lease in leases if lease.guarantee is Guarantee.RESERVATION}
         listed = {lun for lun, members in (self._told or {}).items() if any(m.node == node for m in members)}
