@@ -29,6 +29,7 @@ from enforcer.storage.reservations import is_key, key_of_node, same_node
 PATIENCE = 8  # looks at another node's eviction before this one sends an abort too, which spoils the proof of both
 IN_USE = "it was in use here before it was leased"
 WITHOUT = "uses it without a reservation"
+BY_HYPERVISOR = "hidden paths of a hypervisor"  # among a member's initiators: its key may come back after an eviction
 DEPOSED = "this node was evicted from it, and a use from before has not ended"
 
 
@@ -215,6 +216,8 @@ def _against(roster: Roster, report: Report, goal: Goal) -> Step | None:
         leases, member = roster.leases_of(victim), roster.member(victim)
         barred = member is not None and member.role is Role.BARRED
         if goal.force:
+            if member is not None and member.role is Role.WRITER and BY_HYPERVISOR in member.initiators:
+                return Step(End.REFUSED, f"the hypervisor of {victim[0]} has several paths, and may register it again")
             if (member is None or member.role is Role.IDLE) and any(
                 h.lease.guarantee is not Guarantee.RESERVATION for h in leases
             ):

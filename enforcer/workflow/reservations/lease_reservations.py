@@ -35,7 +35,9 @@ from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.disks.unused import CACHES
 from enforcer.workflow.reservations import joining, leaving
 from enforcer.workflow.reservations._bystanders import BesideBystander, Bystanders
+from enforcer.workflow.reservations._hidden_paths import HIDDEN_PATHS, noted_luns
 from enforcer.workflow.reservations._named import is_named
+from enforcer.workflow.reservations._withdrawal import withdraw
 from enforcer.workflow.reservations.fitness import Fitness
 from enforcer.workflow.reservations.joining import DEPOSED, IN_USE, End, Goal, Step
 from enforcer.workflow.reservations.lun_ports import ABORT_S, LOOK_S, MOVE_S, UNANSWERED, LunPorts, why
@@ -78,7 +80,8 @@ class Reservations:
         multipathd = multipathd or MultipathdSocket()
         self.fitness = Fitness(devices, disks, multipathd)
         self.paths = MapPaths(disks, multipathd, luns.place, self._used, notice=notice)
-        self.trouble: dict[str, str] = {}  # LUN -> why it is not reserved, or ""
+        # LUN -> why it is not reserved, or ""
+        self.trouble: dict[str, str] = dict.fromkeys(filter(luns.named, noted_luns(luns.place)), HIDDEN_PATHS)
         self._recorded: dict[str, str] = {}  # the same, as far as it needs no new audit record
         self._passing: set[str] = set()  # LUNs whose trouble is another node's use without a reservation
         self._beside: dict[str, str] = {}  # LUN -> the bystander that the last look met, or ""; it hinders no eviction
@@ -182,7 +185,8 @@ class Reservations:
         on_luns: dict[str, list[Lease]] = {}
         writing = [lease for lease in leases if lease.mode is not Mode.PR] if self.wanted else []
         for lease in writing:
-            if lease.guarantee is Guarantee.RESERVATION or self.promised([lease.resource]):
+            hidden = self.trouble.get(lease.resource.lun) == HIDDEN_PATHS  # a reservation that stands would refuse it
+            if lease.guarantee is Guarantee.RESERVATION or hidden or self.promised([lease.resource]):
                 on_luns.setdefault(lease.resource.lun, []).append(lease)
         self._counted = counted
         try:
@@ -235,6 +239,8 @@ class Reservations:
             if member.evicted:  # the LUN is reserved now
                 self._beside.pop(lun, None)
             self._notice("evict", f"{', '.join(sorted(node for node, _ in victims))} is evicted from {lun}")
+        elif step.why == HIDDEN_PATHS:
+            self._troubled(lun, step.why)
         return step
 
     async def give_up(self, lease: Lease, others: Iterable[Lease] = ()) -> None:
@@ -318,6 +324,9 @@ class Reservations:
     async def _try(self, member: Membership, *, shared: bool) -> str:
         """Note whether a LUN can be reserved. Says why it cannot be used at all, or "". Raises StoreUnavailable."""
         trouble = await self.fitness.against(member, member.ports.kind(shared=shared), volatile=self._luns.volatile)
+        if not trouble and member.hidden_paths.found:
+            self._troubled(member.lun, HIDDEN_PATHS)
+            return ""  # the join tells whether the LUN can be used
         needed = writer = ""
         use = "" if trouble or member.role is Role.WRITER else await self._bystander(member)
         self._beside[member.lun] = use
@@ -346,6 +355,11 @@ class Reservations:
                 step = await member.pursue(goal, self._bystanders)
                 if step.end is End.UNFIT:
                     await self._do_without(member, step, lowered)
+                elif step.end is End.DONE and member.hidden_paths.found and member.seen is not None:
+                    self._troubled(member.lun, HIDDEN_PATHS)
+                    is_free = await withdraw(member, member.seen)
+                    lowered(member.lun)
+                    step = step if is_free else Step(End.REFUSED, f"{HIDDEN_PATHS}, and its key has stayed")
         except EnforcerError as error:
             return why(error)
         trouble = step.why if step.end is End.REFUSED else await self.paths.after_join(member)

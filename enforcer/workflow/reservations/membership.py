@@ -28,6 +28,7 @@ from enforcer.storage.reservations import is_kept, key_of_node, new_key, same_no
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.reservations import joining, leaving
 from enforcer.workflow.reservations._bystanders import BesideBystander, Bystanders
+from enforcer.workflow.reservations._hidden_paths import HIDDEN_PATHS, HiddenPaths
 from enforcer.workflow.reservations._method import Method
 from enforcer.workflow.reservations.joining import End, Goal, Progress, Step
 from enforcer.workflow.reservations.lun_ports import ABORT_S, UNANSWERED, LunPorts, why
@@ -38,6 +39,10 @@ WAIT_S = 0.4  # between two looks at another node's eviction
 _LATER_STAGES_S = 13.0  # of a caller's time: the watch of ext4's MMP mark takes 11 s
 NO_ABORT = "it does not know PREEMPT AND ABORT"
 VOLATILE = "it forgets reservations when it loses power; reservation_volatile = true in [lost] accepts that"
+
+
+class _HiddenPathsError(OSError):
+    """A step has found hidden paths, and has only registered."""
 
 
 class Membership:
@@ -55,6 +60,7 @@ class Membership:
         self.registrations: int | None = None  # how many the storage listed when these paths were last asked
         self.initiators: tuple[str, ...] = ()
         self.unable = ""  # a lack that only a registered node can find
+        self.hidden_paths = HiddenPaths(ports, luns.place)
         self.left_keys = False  # keys of this node may be at the storage although it has no use of the LUN
         self.seen: Report | None = None  # when it last joined, evicted or left; None if the storage was silent
         self.evicted: tuple[Member, ...] = ()  # the other boots that may still try to write
@@ -135,6 +141,8 @@ class Membership:
             for attempt in range(TRIES + joining.PATIENCE):
                 report = await self.ports.report()
                 self.seen = report
+                if self.hidden_paths.found and not report.type and self.role is not Role.WRITER:
+                    return Step(End.UNFIT, HIDDEN_PATHS)
                 if not attempt and report.keys - {self.entry.key if self.entry is not None else 0}:
                     goal = replace(goal, on_paths=await self.ports.keys_on_paths(report.keys))
                 now = replace(goal, me=self.newcomer(kept=any(map(is_kept, all_keys(report)))), in_use=self.in_use())
@@ -154,11 +162,15 @@ class Membership:
                     continue
                 if step.end is not None:
                     return step
-                is_first = step.reserve and not joining.needs_reservation(roster, self.me)
+                holds_back = bool(joining.needs_reservation(roster, self.me))
+                is_first = step.reserve and not holds_back
                 if is_first and bystanders is not None and (use := await bystanders.on(self.lun, anew=True)):
                     return BesideBystander(End.UNFIT, use)
-                strays = stray_keys(report, progress.registered, progress.preempted)
-                progress = await self._do(step, progress, goal.on_paths | self.own_keys(report) | strays, method)
+                # Behind hidden paths, a guest may still join others, and remove the keys that fenced nodes have left.
+                relied_on = bool(goal.victims) or step.reserve or (holds_back and report.type != Kind.WEAR)
+                progress = await self._do(step, progress, report, goal, method, relied_on=relied_on)
+        except _HiddenPathsError:
+            return Step(End.UNFIT, HIDDEN_PATHS)
         except (OSError, EnforcerError) as error:
             return Step(End.UNFIT if self.unable else End.REFUSED, self.unable or why(error))
         finally:
@@ -229,14 +241,23 @@ class Membership:
         missed.pairs -= {(self.lun, each.node) for each in roster.members if report.held_by(each.key)}
         return joining.advance(roster, report, goal, progress, missed.on(self.lun))
 
-    async def _do(self, step: Step, progress: Progress, replacing: Collection[int], method: Method) -> Progress:
-        """Send a step. ``replacing``: the keys that a registration may replace. Raises OSError, StoreUnavailable."""
+    async def _do(
+        self, step: Step, progress: Progress, report: Report, goal: Goal, method: Method, *, relied_on: bool
+    ) -> Progress:
+        """Send a step. ``relied_on``: it gives this node a reservation to keep. Raises OSError, StoreUnavailable."""
         key, kind, aborted = self.entry.key if self.entry is not None else 0, step.kind, []
         if step.wait:
             await asyncio.sleep(WAIT_S)
         try:
             if step.register:
+                strays = stray_keys(report, progress.registered, progress.preempted)
+                replacing = goal.on_paths | self.own_keys(report) | strays
                 self.registered = await self.ports.register(key, replacing=replacing)
+                if self.hidden_paths.possible:
+                    self.hidden_paths.look(await self.ports.report(), key, new=key not in report.keys)
+            if relied_on and self.hidden_paths.found:
+                raise _HiddenPathsError
+            if step.register:
                 await self._try_once(key, kind, abort=method.eviction is Eviction.ABORT)
             # After a restart, the paths of a writer's map are all registered, and only those.
             paths = self.registered or {dev for each in self.ports.maps() for dev in each.below}

@@ -15,11 +15,14 @@ from enforcer.lost import filesystems
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Guarantee, Lease
 from enforcer.model.pools import is_pool
-from enforcer.model.reservation import Report
+from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import DevNum
 from enforcer.model.roster import Member, Role
 from enforcer.storage.reservations import is_kept
 from enforcer.workflow.reservations import leaving
+from enforcer.workflow.reservations._hidden_paths import HIDDEN_PATHS
+from enforcer.workflow.reservations._withdrawal import withdraw
+from enforcer.workflow.reservations.joining import BY_HYPERVISOR
 from enforcer.workflow.reservations.lease_reservations import Reservations
 from enforcer.workflow.reservations.leaving import Standing
 from enforcer.workflow.reservations.map_paths import WRITING
@@ -147,6 +150,8 @@ class Watch:
                     with contextlib.suppress(OSError):
                         report = await member.ports.report()
                     standing = await self._standing(member, report, leased=leased)
+                    if standing is Standing.SOUND and report is not None:
+                        await self._look_for_hidden_paths(member, report)
                 if standing is Standing.SOUND:
                     await self._keep_paths(member, report)
                 await self._react(member, standing, leased=leased)
@@ -154,6 +159,20 @@ class Watch:
                 await self._reservations.paths.offer(member.ports)
         except Exception:
             log.exception("%s: cannot check its reservation; retrying", member.lun)
+
+    async def _look_for_hidden_paths(self, member: Membership, report: Report) -> None:
+        """Give a reservation up if the hypervisor has gained a path. The next look repeats what has failed."""
+        entry, lun = member.entry, member.lun
+        key = entry.key if entry is not None else report.holder  # a withdrawal leaves the roster first
+        if key not in member.own_keys(report) or not member.hidden_paths.look(report, key):
+            return
+        if self._reservations.trouble.get(lun) != HIDDEN_PATHS:
+            self._reservations.trouble[lun] = HIDDEN_PATHS
+            log.warning("%s: no reservation is used: %s", lun, HIDDEN_PATHS)
+            self._notice("unreserved", f"{lun}: no reservation is used: {HIDDEN_PATHS}")
+        if report.type != Kind.WEAR or entry is None or BY_HYPERVISOR not in entry.initiators:
+            with contextlib.suppress(EnforcerError):
+                await withdraw(member, report)
 
     async def _standing(self, member: Membership, report: Report | None, *, leased: bool) -> Standing | None:
         """None if nothing can be told, or nothing is at stake."""
