@@ -156,4 +156,29 @@ MUTANTS = (
         "tests/unit/policy/test_lifecycle.py::"
         "test_a_reserved_lease_that_was_being_given_back_is_stale_until_it_is_reserved_anew",
     ),
+    Mutant(
+        "unseen-holder-evicted",
+        "G: nobody is evicted by a node that has missed its key while it lived.",
+        JOINING,
+        "        if boot[0] in missed:\n",
+        "        if False:\n",
+        f"{UNIT}_gateways.py::test_the_holder_is_not_evicted_until_it_is_fenced",
+    ),
+    Mutant(
+        "dead-holder-suspected",
+        "G: a missing key counts only if its node renews afterwards, because the storage may have forgotten it.",
+        "enforcer/workflow/reservations/_comparison.py",
+        "            elif search.outlasted and (lun",
+        "            elif (lun",
+        "tests/simulation/test_gateways.py::"
+        "test_a_holder_that_dies_as_the_storage_forgets_is_taken_over_by_a_node_that_never_saw_its_key",
+    ),
+    Mutant(
+        "hidden-paths-unseen",
+        "A guest reserves nothing if the storage lists its key more often than it has paths.",
+        "enforcer/workflow/reservations/_hidden_paths.py",
+        "        if listed > len(self._ports.paths()) and self.possible:\n",
+        "        if False:\n",
+        "tests/simulation/test_runs.py::test_no_judge_complains_about_a_story[hidden-paths]",
+    ),
 )

@@ -48,7 +48,7 @@ class Promises:
         writes = f"{kernel.boot_id} can write to {file.device.name}"
         if promised == {"cut"} and self._etcd.session_end_s(kernel.boot_id) is None:
             world.wrong("broken-cut", f"{writes} after its session, and its lease promises a cut")
-        if promised == {"reservation"} and file.device.lun and not file.device.lun.array.type:
+        if promised == {"reservation"} and file.device.lun and not file.device.lun.array_of(kernel.node).type:
             world.wrong("broken-reservation", f"{writes} without the reservation that its lease promises")
 
     def of_deadline(self, kernel: Kernel) -> None:

@@ -47,7 +47,7 @@ class Device:
     def writable(self) -> bool:
         """Tell whether a write can reach the medium now."""
         paths = [] if self.cut else self.paths()
-        return any(not path.cut and path.lun and path.lun.array.admits(path.login) for path in paths)
+        return any(not path.cut and path.lun and path.lun.array_of(path.login).admits(path.login) for path in paths)
 
     def has_strayed(self) -> bool:
         """Tell whether it is a partition with sectors that the table on the disk does not give it."""

@@ -169,7 +169,7 @@ class _Open(OpenDisk):
         path = self._travel(command)
         if command == "inquiry" or path.lun is None:
             return self._access.ioctl(path.dev, request, argument)
-        array = path.lun.array
+        array = path.lun.array_of(path.login)
         before = dict(array.keys), array.type, array.holder
         result = ScsiPath(array, path.login).ioctl(request, argument)
         if before != (array.keys, array.type, array.holder):

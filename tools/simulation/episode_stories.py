@@ -45,3 +45,13 @@ def _resized_partition(site: Site) -> None:
 @story(Setup(takeover="cut", ttl_s=12))
 def _lasting_edit(site: Site) -> None:
     _play(site, "lasting-edit", 0)
+
+
+@story(Setup("md", "reserve", ttl_s=12, lio=True))
+def _separate_gateways(site: Site) -> None:
+    _play(site, "separate-gateways", 0)
+
+
+@story(Setup(takeover="reserve", ttl_s=12))
+def _hidden_paths(site: Site) -> None:
+    _play(site, "hidden-paths", 0)

@@ -99,7 +99,7 @@ class Judges:
         for kernel, file in files:
             self._promises.of_file(kernel, file)
             for path in file.device.paths() if file.device.lun else ():
-                if path.lun and not path.lun.array.admits(path.login):
+                if path.lun and not path.lun.array_of(path.login).admits_all(path.login):
                     self.evicted(kernel, f"the array refuses its writes by {path.name}")
 
     def _follow_sessions(self, leases: Mapping[str, Json]) -> None:
@@ -166,7 +166,7 @@ class Judges:
     def first_use(self, kernel: Kernel, lun: Lun) -> None:
         """Judge a use of a LUN that no node had open or leased when the caller came."""
         excused = self._had(kernel, "unreserved", messages.LAPSE)  # the warning has been judged
-        if self._setup.takeover == "reserve" and not (lun.array.type or excused):
+        if self._setup.takeover == "reserve" and not (lun.array_of(kernel.node).type or excused):
             world.wrong("unreserved", f"{kernel.boot_id} uses the free {lun.name} without a reservation")
 
     def is_free(self, lun: Lun) -> bool:
@@ -258,4 +258,5 @@ class Judges:
     def left_over(self, *kinds: str) -> list[str]:
         """List the array's keys, and etcd's records of these kinds. A node's list of mounts keeps its head."""
         records = [f"{kind}/{key}" for kind in kinds for key in self._etcd.records(f"{kind}/") if key[-1] != "/"]
-        return records + [f"key/{lun.name}/{login}" for lun in self._luns for login in lun.array.keys]
+        arrays = ((lun.name, array) for lun in self._luns for array in (lun.array, *lun.gateways.values()))
+        return records + [f"key/{name}/{login}" for name, array in arrays for login in array.keys]

@@ -25,6 +25,8 @@ EDITED = "edited"  # a setting was changed that a reload does not apply
 REMAPPED = "remapped"  # the storage array has put another LUN behind a path
 RESIZED = "resized"  # a partition has another size in the kernel than in its table
 RESTORED = "restored"  # etcd has gone back in time
+GATEWAYS = "gateways"  # the nodes reach a LUN by gateways that keep separate reservations
+HIDDEN_PATHS = "hidden-paths"  # a hypervisor has two paths behind a guest's disk
 ANYWHERE = "anywhere "  # before a cause that may be on another node
 THERE = "there "  # before a cause on the node whose name begins the warning
 FALSE_REFUSALS = ("does not know has mounted", "which is not ours", "an internal error")
@@ -54,6 +56,8 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "no reservation is used: .* uses it without a reservation": (ANYWHERE + "unreserved",),
     "no reservation is used: the system of .* lives on": (ANYWHERE + SYSTEM,),
     "no reservation is used: .* uses .* without a lease": (ANYWHERE + "older-use", ANYWHERE + LAPSE),
+    "no reservation is used: the hypervisor has more paths": (HIDDEN_PATHS,),
+    "the storage does not show the key of": (GATEWAYS,),
     "^a superblock without a live lease was refused": ("older-use", LAPSE, *_STORE),
     "promises no cut: the keeper has not renewed the session": _STORE,
     "^a refused mount joined a live superblock": ("fsconfig",),
