@@ -18,6 +18,7 @@ from enforcer.daemon.reporting import status
 from enforcer.model.intent import Verdict
 from enforcer.model.resource import DevNum
 from enforcer.workflow._outdated.watch import OutdatedWatch
+from enforcer.workflow.disks._replica_flags import ReplicaFlags
 from enforcer.workflow.disks.passive_maps import PassiveMaps
 from enforcer.workflow.leasing.fencing import Fences
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
@@ -64,6 +65,7 @@ def _make_judge(
     volumes: Volumes,
     pods: PodStages,
     pools: PoolWatch,
+    replicas: ReplicaFlags,
     outdated: OutdatedWatch | None = None,
 ) -> PoolJudge:
     """Join all stages. The unit tests of the workflow call this too, so that a new stage meets every old test."""
@@ -81,7 +83,7 @@ def _make_judge(
         LeaseMode(tables, disks),
         agreement,
         of_volumes,
-        ReaderStage(leases, devices, disks, (of_volumes.use, agreement.reach)),
+        ReaderStage(leases, devices, disks, (of_volumes.use, agreement.reach), replicas),
         paths=PathStage(core.reservations, policy).admit,
         cut_maps=CutMaps(base.run_dir).refuse,
         dead_maps=partial(refuse_dead_map, leases.gone),
@@ -119,6 +121,7 @@ async def wired(
     """Stop the work for callers that still wait at the end. ``look_soon(dev)``: a device has come or changed."""
     policy, recorder = base.policy, base.recorder
     tables, devices, leases = core.tables, core.devices, core.leases
+    replicas = ReplicaFlags(devices, leases.uses, leases.readers, base.disks, base.run_dir)
     with_pools = _make_judge(
         base,
         core,
@@ -129,6 +132,7 @@ async def wired(
         volumes=volumes,
         pods=pods,
         pools=pools or PoolWatch(devices, leases, base.disks, policy, base.store_state),
+        replicas=replicas,
         outdated=outdated,
     )
     letting_go = LettingGo(devices, leases, volumes.wishes)
@@ -154,8 +158,8 @@ async def wired(
                 recorder.tally.status,
                 kernel.status,
             ),
-            on_kernel_event=(passed.hear, reactions.handle, letting_go.hear),
-            loops=(kernel.watch, resolver.reloads.run, letting_go.run, letting_go.watch_older_uses),
+            on_kernel_event=(passed.hear, reactions.handle, letting_go.hear, replicas.hear),
+            loops=(kernel.watch, resolver.reloads.run, letting_go.run, letting_go.watch_older_uses, replicas.run),
         )
     finally:
         await requests.close()

@@ -70,8 +70,8 @@ class Readers:
         """Do ``blockdev --setro`` between :meth:`enter` and :meth:`permit`. Raises OSError.
 
         A device may be read-only by its driver's flag alone, which a rescan or a new table clears. Neither sysfs nor
-        BLKROGET tells the two flags apart, so ours is never cleared. A partition of a read-only disk gets it on the
-        disk, where the administrator may have set it, and would clear it.
+        BLKROGET tells the two flags apart, so only ``_replica_flags.py`` can clear ours. A partition of a read-only
+        disk gets it on the disk, where the administrator may have set it, and would clear it.
         """
         root = self._disks.root
         for dev in members:

@@ -18,6 +18,7 @@ from enforcer.model.resource import DevNum, Mode, UseKind
 from enforcer.policy.rules import RuleMode
 from enforcer.storage import caches, read_only
 from enforcer.storage.disk_access import DiskAccess
+from enforcer.workflow.disks._replica_flags import ReplicaFlags
 from enforcer.workflow.disks.catalogue import KnownDevices
 from enforcer.workflow.disks.freshness import CACHES
 from enforcer.workflow.leasing.leases import PERMIT_NS, Leases
@@ -29,7 +30,15 @@ from enforcer.workflow.requests.request import GO_ON, Request, Stage
 class ReaderStage:
     """``leasing``: the stages that take the lease which a request wants."""
 
-    def __init__(self, leases: Leases, devices: KnownDevices, disks: DiskAccess, leasing: Sequence[Stage]) -> None:
+    def __init__(
+        self,
+        leases: Leases,
+        devices: KnownDevices,
+        disks: DiskAccess,
+        leasing: Sequence[Stage],
+        replicas: ReplicaFlags | None = None,
+    ) -> None:
+        self._replicas = replicas
         self._readers, self._devices, self._disks, self._leasing = leases.readers, devices, disks, leasing
         self._leases = leases
 
@@ -45,13 +54,13 @@ class ReaderStage:
             return GO_ON
         if request.entry.op is abi.Op.WRITABLE:
             return await self._make_writable(request, found.dev)
-        if request.kind is not UseKind.MOUNT or found.fstype not in read_only.OBEYING:
-            return GO_ON
         members = (found.dev, *(other.dev for other in found.others))
-        if not all(map(self._is_guarded, members)):
-            return GO_ON
-        await self._forget_ended_uses(members)
-        if not self._readers.could_read(members):
+        obeys = request.kind is UseKind.MOUNT and found.fstype in read_only.OBEYING
+        if may_read := obeys and all(map(self._is_guarded, members)):
+            await self._forget_ended_uses(members)
+        if self._replicas and not request.want.raw:  # a pod may share the disk only because it is read-only
+            await self._replicas.clear_for(members)
+        if not may_read or not self._readers.could_read(members):
             return GO_ON
         if not request.intent.read_only:
             return _as_the_kernel(request)
@@ -81,6 +90,8 @@ class ReaderStage:
         verdict = await (self._beside(request, members) if request.decision.beside_writer else self._lease(request))
         if verdict is None or verdict.effect is Effect.REFUSE:
             return verdict
+        if self._replicas:
+            await self._replicas.note(members)
         try:
             if still := self._readers.could_read(members):
                 await self._readers.set_flags(members)
@@ -115,6 +126,8 @@ class ReaderStage:
         verdict = await self._exclusive(request, dev)
         if verdict is not None and verdict.effect is not Effect.REFUSE:
             self._readers.remove(dev)
+            if self._replicas:
+                self._replicas.forget(DevNum.from_kernel(request.entry.arg))
         return verdict
 
     async def _exclusive(self, request: Request, dev: DevNum) -> Verdict | None:
@@ -142,5 +155,5 @@ def _as_the_kernel(request: Request) -> Verdict | None:
     if request.decision.mode is RuleMode.AUDIT or b"ro" in request.entry.options.split(b","):  # mount(2) heeds it
         return GO_ON
     remedy = f"to write: blockdev --setrw {request.found.device.path if request.found.device else 'DEVICE'}"
-    remedy += ", or the same for its whole disk; a reader leaves that flag set"
+    remedy += ", or the same for its whole disk; a reader may have left that flag set"
     return replace(request.refuse(Source.POLICY, "the device is read-only", remedy), errno=errno.EACCES, final=False)

@@ -26,6 +26,7 @@ from enforcer.storage import dmtable
 from enforcer.storage.companions import Companions
 from enforcer.storage.dmtable import DmTable, DmTableError
 from enforcer.storage.lvm.maps import VolumeMaps
+from enforcer.workflow.disks._replica_flags import ReplicaFlags
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.leasing.fencing import Fences
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
@@ -87,6 +88,12 @@ class Court:
         make = partial(PoolWatch, node.devices, node.leases, node.disks, node.current, SimpleNamespace(adopted=True))
         return self._kept("watch", make)
 
+    @property
+    def replicas(self) -> ReplicaFlags:
+        node = self.node
+        make = partial(ReplicaFlags, node.devices, node.leases.uses, node.leases.readers, node.disks, node.sysfs)
+        return self._kept("replicas", make)
+
     def judge(self, entry: Entry) -> tuple[Intent, Verdict]:
         """The verdict about a new request, and the request as its record tells it."""
         return run(self.judging(entry))
@@ -146,6 +153,7 @@ class Court:
             volumes=self.volumes,
             pods=self.pods,
             pools=self.watch,
+            replicas=self.replicas,
         )
 
     def rules(self, *rules: Rule, **defaults: Any) -> None:
