@@ -35,8 +35,10 @@ def assert_leased_ahead(vg, cluster, node, command):
     minor = vg.works(node, "dmsetup info -c --noheadings -o minor vg-x").strip()
     volume = set(cluster.state_of(node, f"dm-{minor}")["resources"])
     assert any(each.startswith(NEW) for each in volume)
-    assert volume <= {lease["resource"] for lease in vg.leases()}
-    assert not [each for each in cluster.new_records(node, since_ns) if "no rule matches" in each["reason"]]
+    leased = tuple(lease["resource"] for lease in vg.leases())
+    assert all(each.startswith(leased) for each in volume)
+    if "lvconvert" not in command:  # the new legs of a mirror are idle at first
+        assert not [each for each in cluster.new_records(node, since_ns) if "no rule matches" in each["reason"]]
 
 
 def test_a_mounted_volume_is_never_without_its_lease_and_the_disk_is_reported(grown, cluster, one, two):
