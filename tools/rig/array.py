@@ -43,6 +43,8 @@ class Array:
     enforces: bool = True
     lio: bool = False  # an abort of the holder's key waits for everybody's commands, and any other abort for none
     hung: bool = False  # such an abort has met a command of its own login
+    # a hypervisor's second path, by registrant. As with qemu-pr-helper, it gets each registration, and no other command
+    twins: dict[str, str] = field(default_factory=dict)
     # what has happened
     commands: list[tuple[str, str]] = field(default_factory=list)  # registrant, command
     written: list[object] = field(default_factory=list)
@@ -68,6 +70,16 @@ class Array:
 
     def admits(self, who: str) -> bool:
         return not (self.type and self.enforces) or (who == self.holder if self.type < WERO else who in self.keys)
+
+    def admits_all(self, who: str) -> bool:
+        """Tell whether a write is taken, by whichever path of its hypervisor it goes."""
+        return self.admits(who) and self.admits(self.twins.get(who, who))
+
+    def add_twin(self, who: str) -> None:
+        """Give a registrant its second path. The host's multipathd registers the present key there."""
+        self.twins[who] = f"{who}b"
+        if who in self.keys:
+            self.register(self.twins[who], None, self.keys[who], None)
 
     def write(self, who: str, data: object, *, lies: bool = False) -> bool:
         if admitted := self.admits(who):
@@ -107,7 +119,7 @@ class Array:
                 self.type, self.holder = 0, ""
             elif self.lio and who == self.holder:
                 self.holder = next(iter(self.keys))
-            return True
+            return who not in self.twins or self.register(self.twins[who], None, new, persist)
 
     def reserve(self, who: str, key: int, kind: int) -> bool:
         with self.serving(who, "reserve"):

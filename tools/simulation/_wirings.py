@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import random
 
-from tools.rig.hypervisor import TwinArray
+from tools.rig.array import Array
 from tools.simulation import messages
 from tools.simulation._quiet import QUIET_S, Attempt, fail, nothing_stays, settle
 from tools.simulation.conditions import Fault
@@ -22,7 +22,7 @@ _NOTICE_S = 15.0  # after the ttl
 def give_gateway(site: Site, node: Node) -> None:
     """Let a node reach all LUNs by a gateway that keeps its own reservations."""
     for lun in site.luns:
-        lun.gateways[node.name] = TwinArray(lio=lun.array.lio)
+        lun.gateways[node.name] = Array(lio=lun.array.lio)
     for each in site.nodes:
         each.conditions.faults.append(Fault(messages.GATEWAYS, hits=1))
 

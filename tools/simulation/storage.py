@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from tools.rig import labels, many_luns
-from tools.rig.hypervisor import TwinArray
+from tools.rig.array import Array
 from tools.simulation.scheduler import world
 
 SECTORS = 32768
@@ -49,15 +49,15 @@ class Lun:
 
     def __init__(self, number: int) -> None:
         self.name = many_luns.name(number)
-        self.array = TwinArray()
-        self.gateways: dict[str, TwinArray] = {}  # by node; each keeps its own reservations
+        self.array = Array()
+        self.gateways: dict[str, Array] = {}  # by node; each keeps its own reservations
         self.labels: dict[int, bytes] = {}
         self.partitions: list[tuple[int, int]] = []
         self.marks: dict[int, Mark] = {}  # by the first sector of their filesystems
         self.events = 0
         self._mounts = Counter[int]()  # of each ext4, by its first sector
 
-    def array_of(self, login: str) -> TwinArray:
+    def array_of(self, login: str) -> Array:
         """Find the reservations that hold for a login, or a node."""
         return self.gateways.get(login.partition(",")[0], self.array)
 
