@@ -140,11 +140,14 @@ def _disk(disk: Mapping[str, object]) -> Iterator[Row]:
         yield "disk", _FREE, f"no mark of {', '.join(missing)}"
     reserved = mapping(disk, "reservation")
     if not reserved:
-        yield "SCSI PR", _FREE, "no reservation"
+        if all(text(mark, "layer") != "scsi-pr" for mark in marks):  # that row says why it cannot be read
+            yield "SCSI PR", _FREE, "no reservation"
         return
     registered = mappings(reserved, "registrants")
     holders = ", ".join(dict.fromkeys(text(r, "initiator") for r in registered if r.get("holds") is True))
     keys = ", ".join(f"{text(r, 'key')} of {text(r, 'initiator')}" for r in registered)
     allowed = "this node may write" if reserved.get("ours") is True else "this node may not write"
+    if reserved.get("ours") is None:
+        allowed = "this node cannot tell whether it may write"
     says = f"{text(reserved, 'kind')}, key {text(reserved, 'key')}; {allowed}"
     yield "SCSI PR", holders or text(reserved, "key"), f"{says}; registered: {keys}" if keys else says

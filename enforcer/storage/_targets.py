@@ -10,7 +10,8 @@ import re
 from contextlib import suppress
 from pathlib import Path
 
-from enforcer.storage import sysfs
+from enforcer.model.resource import DevNum
+from enforcer.storage import stack, sysfs
 
 # An appliance can set LIO's vendor, model and company id, but not the layout that spc_emulate_evpd_83() writes: a WWN,
 # "model:serial" with a NUL, a target port, perhaps its group, and a group of logical units.
@@ -47,6 +48,16 @@ def is_passed_through(root: Path, name: str) -> bool:
         if sysfs.read_text(root / "sys/class/scsi_host" / host[1] / "proc_name") in _OWN_DRIVERS:
             return False
     return _is_virtual(root)  # a hypervisor can imitate a real adapter
+
+
+def has_passed_through_disk(root: Path, dev: DevNum) -> bool:
+    """Tell the same of any disk below a device."""
+    with suppress(sysfs.Unreadable):
+        layer = stack.read_layer(root, dev)
+        if layer.below:
+            return any(has_passed_through_disk(root, lower) for lower in layer.below)
+        return is_passed_through(root, layer.name)
+    return False
 
 
 def has_pending_commands(root: Path, name: str) -> bool:

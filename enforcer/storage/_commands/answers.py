@@ -95,11 +95,12 @@ def _of_scsi(answer: ScsiAnswer, repeatable: bool) -> Meaning:
         return Meaning(Outcome.CONFLICT, "a reservation refuses the command")
     if answer.status in _BUSY:
         return Meaning(Outcome.TRY_AGAIN, "the storage is busy")
-    says = f"the storage answered with status {answer.status:#x}"
     if answer.status != _CHECK_CONDITION:
+        says = f"the storage answered with status {answer.status:#x}"
         return Meaning(Outcome.FAILED, says, at_once=repeatable and answer.status == _TASK_ABORTED)
     key, code = sense_codes(answer.sense)
-    says = f"{says}, sense {key:x}/{code >> 8:02x}/{code & 0xFF:02x}"
+    sense = f"sense {key:x}/{code >> 8:02x}/{code & 0xFF:02x}"
+    says = f"the storage answered with {sense}"
     if key in (_NOT_READY, _UNIT_ATTENTION) and code == _IN_TRANSITION:
         return _TRANSITION
     deferred = answer.sense[:1] in (b"\x71", b"\xf1", b"\x73")  # the error of an earlier command, in this one's place
@@ -115,8 +116,9 @@ def _of_scsi(answer: ScsiAnswer, repeatable: bool) -> Meaning:
         return _NOT_READY_YET
     if key == _NOT_READY and code in (*_PORT_STATES, *_PASSIVE):
         return Meaning(Outcome.TRY_ANOTHER_PATH, f"its port {_PORT_STATES.get(code, 'is not ready')}")
-    # QEMU aborts each command that its host forbids, so waiting for the end of an abort could last for ever.
-    return Meaning(Outcome.FAILED, says, at_once=repeatable and key == _ABORTED_COMMAND)
+    if key == _ABORTED_COMMAND:  # QEMU aborts each command that its host forbids, so waiting would not end that
+        return Meaning(Outcome.FAILED, f"the storage or a hypervisor aborts the command ({sense})", at_once=repeatable)
+    return Meaning(Outcome.FAILED, says)
 
 
 def _of_nvme(status: int, repeatable: bool) -> Meaning:

@@ -7,13 +7,16 @@ It can take as long as the disk takes, so it is no business of an event loop.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
+from enforcer.storage._commands.not_now import passes
+from enforcer.storage.reservations import key_of_node, same_node
 from enforcer.storage.two_commands import both
 from enforcer.storage.vetoes import lvm, mmp, ocfs2, reservation, sanlock
 from enforcer.storage.vetoes.local import Local
 from enforcer.storage.vetoes.marks import ANY_DEVICE, Damaged, Mark, damaged
-from enforcer.storage.vetoes.medium import Medium
+from enforcer.storage.vetoes.medium import Medium, initiators_of, refuses_flush
 
 HEAD_BYTES: Final = 1 << 14  # where every format begins: OCFS2's superblock ends at 12 KiB
 
@@ -30,12 +33,10 @@ def look(
     ``local()`` is called only for a mark that needs a name of this node. ``since_release(head)``: the marks that only
     a record of the last release shows. ``path`` and ``lun``: the device file and its LUN, for the remedies.
     """
-    head, reserved = both(
-        lambda: medium.read(0, HEAD_BYTES),
-        lambda: _marks(
-            reservation.LAYER, lambda: reservation.marks(medium.reserve_in, lambda: local().initiators, path, lun)
-        ),
-    )
+    read_reservation = partial(_reservation, medium, local, path, lun)
+    head, reserved = both(lambda: medium.read(0, HEAD_BYTES), read_reservation)
+    if reserved is None:  # the kernel has held the read back until that was over
+        reserved = read_reservation() or ()
     readers: dict[str, Callable[[], tuple[Mark, ...]]] = {
         sanlock.LAYER: lambda: sanlock.marks(head, medium.read),
         lvm.LAYER: lambda: lvm.marks(head, medium.read, lambda: local().no_system_id),
@@ -44,6 +45,21 @@ def look(
     }
     found = [mark for layer, read in readers.items() for mark in _marks(layer, read)]
     return (*reserved, *found, *since_release(head))
+
+
+def _reservation(medium: Medium, local: Callable[[], Local], path: str, lun: str) -> tuple[Mark, ...] | None:
+    """Find the mark of a reservation. A failed query is none. None if the storage has said "not now"."""
+    try:
+        return reservation.marks(
+            medium.reserve_in,
+            lambda: initiators_of(medium, local().initiators),
+            path,
+            lun,
+            own_key=lambda key: any(same_node(key, key_of_node(name)) for name in local().names),
+            refused=partial(refuses_flush, medium),
+        )
+    except (OSError, Damaged) as error:
+        return None if passes(error) else ()
 
 
 def _marks(layer: str, read: Callable[[], tuple[Mark, ...]]) -> tuple[Mark, ...]:

@@ -8,16 +8,17 @@ not got it. CAP_SYS_RAWIO lets the command through on a descriptor that is open 
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import struct
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Set
+from functools import partial
 from typing import Final, Protocol
 
 from enforcer import keep_released_names
 from enforcer.model.resource import DevNum
-from enforcer.storage import nvme_commands
+from enforcer.storage import _targets, nvme_commands
 from enforcer.storage._commands import sending
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
 from enforcer.storage.initiators import of_host
@@ -25,6 +26,7 @@ from enforcer.storage.paths import readable
 from enforcer.storage.vetoes.reservation import THIS_NODE, PersistentReserveIn, Registrant, answer_to
 
 ANSWER_BYTES: Final = 8192
+_FLUSH = struct.pack(">B6xHx", 0x35, 1)  # SYNCHRONIZE CACHE(10) of one block
 
 
 class Medium(Protocol):
@@ -40,8 +42,10 @@ class Medium(Protocol):
 class Disk:
     """A block device, open for reading."""
 
-    def __init__(self, disk: OpenDisk) -> None:
+    def __init__(self, disk: OpenDisk, passed_through: Callable[[], bool] = lambda: False) -> None:
+        """``passed_through()``: a hypervisor is its initiator."""
         self._disk = disk
+        self._passed_through = passed_through
 
     def read(self, offset: int, length: int) -> bytes:
         """Past the page cache."""
@@ -75,11 +79,23 @@ class Disk:
         return answer_to(action, status.type, hosts)
 
 
-@contextmanager
+@contextlib.contextmanager
 def opened(disks: DiskAccess, dev: DevNum) -> Iterator[Disk]:
     """The disk with this number. Raises OSError."""
     with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
-        yield Disk(disk)
+        yield Disk(disk, partial(_targets.has_passed_through_disk, disks.root, dev))
+
+
+def initiators_of(medium: Medium, of_node: Set[str]) -> Set[str]:
+    """Return the names by which the storage may know this node. A guest does not know those of its hypervisor."""
+    return frozenset() if isinstance(medium, Disk) and medium._passed_through() else of_node
+
+
+def refuses_flush(medium: Medium) -> bool:
+    """Tell whether a reservation refuses a flush, which counts as a write. LIO lets it pass in any case."""
+    with contextlib.suppress(OSError):
+        return isinstance(medium, Disk) and not sending.scsi_out(medium._disk, _FLUSH, repeatable=True)
+    return False
 
 
 keep_released_names(__name__)

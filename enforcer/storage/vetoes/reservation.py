@@ -5,12 +5,15 @@ Format: PERSISTENT RESERVE IN, SPC-4 6.15, big-endian; TransportID, SPC-4 7.6.4.
 one; READ FULL STATUS, which a target need not know, tells by which initiators it was registered. An initiator of this
 node that is entitled is no objection: with fence_scsi or mpathpersist every living node is a registrant.
 
+The storage enforces its reservation anyway, so that is a mark only if it provably shuts this node out.
+
 No fact about a node excuses a reservation: fenced or not, as long as it stands our writes fail with a conflict, in the
 middle of a journal's replay. It has to be preempted or released first.
 """
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Callable, Sequence, Set
 from enum import IntEnum
@@ -49,6 +52,7 @@ _REGISTRANTS = {
     8: "Exclusive Access, all registrants",
 }
 _ALL_REGISTRANTS = 7  # this type and the next
+_UNREAD_NAME = re.compile("[0-9a-f]*")  # of a transport that transport_id() does not know
 
 
 class Reservation(NamedTuple):
@@ -67,26 +71,37 @@ class Registrant(NamedTuple):
 
 
 def marks(
-    reserve_in: ReserveIn, initiators: Callable[[], Set[str]], path: str = ANY_DEVICE, lun: str = ANY_DEVICE
+    reserve_in: ReserveIn,
+    initiators: Callable[[], Set[str]],
+    path: str = ANY_DEVICE,
+    lun: str = ANY_DEVICE,
+    *,
+    own_key: Callable[[int], bool] = lambda _: False,
+    refused: Callable[[], bool] = lambda: False,
 ) -> tuple[Mark, ...]:
     """The mark of a reservation under which none of ``initiators()`` (this node's) may write.
 
     For the remedy, ``path`` is the device file here, and ``lun`` the name that other nodes know too.
+    If the names do not tell: ``own_key`` knows the keys that this node makes, and ``refused()`` tries a write.
     Raises Damaged, and what ``reserve_in`` raises.
     """
     answer = reserve_in(PersistentReserveIn.READ_RESERVATION)
     found = reservation(answer) if answer is not None else None
     if found is None:
         return ()
-    answer = reserve_in(PersistentReserveIn.READ_FULL_STATUS)
-    registered = registrants(answer) if answer is not None else ()
-    own = {THIS_NODE, *initiators()}
-    ours = [each for each in registered if each.initiator in own]
-    if any(each.holds for each in ours) or (ours and found.type in _REGISTRANTS):
+    registered = listed_registrants(reserve_in)
+    may_write = entitled(found, registered, initiators())
+    if may_write:
+        return ()
+    listed = [each.key for each in registered]
+    if not listed and found.type in _REGISTRANTS:
+        listed += keys(reserve_in(PersistentReserveIn.READ_KEYS) or bytes(8))
+    ours_alone = all(key >> 48 << 48 == KEY_MARK for key in listed or [found.key])
+    writers = listed if found.type in _REGISTRANTS else [found.key]
+    if may_write is None and not (ours_alone and not any(map(own_key, writers))) and not refused():
         return ()
     holders = ", ".join(dict.fromkeys(each.initiator for each in registered if each.holds))
     nvme = any(each.initiator.startswith(NVME) for each in registered)
-    ours_alone = all(key >> 48 << 48 == KEY_MARK for key in [each.key for each in registered] or [found.key])
     return (
         Mark(
             LAYER,
@@ -97,6 +112,29 @@ def marks(
             remedy=(_OWN_REMEDY if ours_alone else _NVME_REMEDY if nvme else _SCSI_REMEDY).format(path=path, lun=lun),
         ),
     )
+
+
+def listed_registrants(reserve_in: ReserveIn) -> tuple[Registrant, ...]:
+    """List the registrants; none if the target does not tell, or has more than fit into an answer."""
+    try:
+        return registrants(reserve_in(PersistentReserveIn.READ_FULL_STATUS) or bytes(8))
+    except (OSError, Damaged):
+        return ()
+
+
+def entitled(found: Reservation, registered: Sequence[Registrant], initiators: Set[str]) -> bool | None:
+    """Tell whether one of these initiators may write. None if the registrants have no names to compare them with."""
+    writers = [each.initiator for each in registered if each.holds or found.type in _REGISTRANTS]
+    if not {THIS_NODE, *initiators}.isdisjoint(writers):
+        return True
+    known = {NVME, *map(_transport, initiators)} - {""}  # an NVMe path tells its own name
+    return False if writers and known.issuperset(map(_transport, writers)) else None
+
+
+def _transport(initiator: str) -> str:
+    if _UNREAD_NAME.fullmatch(initiator):
+        return ""
+    return next(filter(initiator.startswith, ("fc.", "sas.", NVME)), "iscsi")
 
 
 def kind(found: Reservation) -> str:

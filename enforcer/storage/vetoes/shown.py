@@ -13,18 +13,18 @@ from enforcer.storage.vetoes import reservation
 from enforcer.storage.vetoes.local import Local
 from enforcer.storage.vetoes.look import look
 from enforcer.storage.vetoes.marks import Damaged, Mark
-from enforcer.storage.vetoes.medium import Medium
+from enforcer.storage.vetoes.medium import Medium, initiators_of
 from enforcer.storage.vetoes.reservation import PersistentReserveIn, Registrant
 
 
 @dataclass(frozen=True, slots=True)
 class Reserved:
-    """The reservation in force. ``ours``: an initiator of this node may write under it."""
+    """The reservation in force. ``ours``: an initiator of this node may write under it; None if unknown."""
 
     key: int  # 0 for the types that all registrants hold
     kind: str
     registrants: tuple[Registrant, ...]
-    ours: bool
+    ours: bool | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,10 +39,10 @@ def read(medium: Medium, local: Callable[[], Local]) -> Shown:
     """All of it. Raises OSError if the disk cannot be read."""
     marks = look(medium, local)
     try:
-        found = reserved(medium, local)
-    except Damaged:
-        found = None  # it is among the marks, as damaged
-    return Shown(marks, found)
+        return Shown(marks, reserved(medium, local))
+    except (OSError, Damaged) as error:
+        why = getattr(error, "strerror", None) or error
+        return Shown((Mark(reservation.LAYER, "", None, f"its reservation cannot be read: {why}"), *marks), None)
 
 
 def reserved(medium: Medium, local: Callable[[], Local]) -> Reserved | None:
@@ -51,7 +51,6 @@ def reserved(medium: Medium, local: Callable[[], Local]) -> Reserved | None:
     found = reservation.reservation(answer) if answer is not None else None
     if found is None:
         return None
-    answer = medium.reserve_in(PersistentReserveIn.READ_FULL_STATUS)
-    registered = reservation.registrants(answer) if answer is not None else ()
-    ours = not reservation.marks(medium.reserve_in, lambda: local().initiators)
+    registered = reservation.listed_registrants(medium.reserve_in)
+    ours = reservation.entitled(found, registered, initiators_of(medium, local().initiators))
     return Reserved(found.key, reservation.kind(found), registered, ours)

@@ -40,7 +40,7 @@ class Key:
     key: int
     kind: str
     holders: tuple[str, ...] = ()  # initiators
-    ours: bool = False
+    ours: bool | None = False  # None: this node cannot tell
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +127,7 @@ def _marks(it: Layers) -> Iterator[str]:
 
 
 def _key(it: Layers) -> Iterator[str]:
-    if it.key is None:
+    if it.key is None or it.key.ours is None:
         return
     held = ", ".join(it.key.holders) or f"key {it.key.key:#x}"
     says = f"the SCSI reservation ({it.key.kind}) is held by {held}"

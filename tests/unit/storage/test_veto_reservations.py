@@ -4,14 +4,17 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import struct
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from veto_disks import Image
-from veto_marks import anything, bounded, owners, seen
+from veto_marks import HERE, anything, bounded, only, owners, seen
 
+from enforcer.storage._commands.not_now import NotNow
+from enforcer.storage.reservations import new_key
 from enforcer.storage.vetoes import medium, reservation
 from enforcer.storage.vetoes.look import HEAD_BYTES
 from enforcer.storage.vetoes.marks import Damaged
@@ -73,11 +76,56 @@ def test_all_keys_that_are_registered_are_read() -> None:
 
 
 def test_a_target_that_does_not_say_who_is_registered_is_told_by_its_key() -> None:
-    disk = target(5, (0xA1, True, OURS))
+    disk = target(1, (new_key("node-2"), True, OURS))
     disk.answers[PersistentReserveIn.READ_FULL_STATUS] = None
-    assert [mark.says for mark in seen(disk)] == [
-        "its SCSI reservation (Write Exclusive, registrants only): held by key 0xa1"
-    ]
+    assert "(Write Exclusive): held by key 0x4d45" in only(disk).says
+    disk = target(1, (new_key("node-1"), True, OURS))
+    disk.answers[PersistentReserveIn.READ_FULL_STATUS] = None
+    assert seen(disk) == ()
+
+
+@pytest.mark.parametrize("type_", [1, 5, 7])
+@pytest.mark.parametrize(
+    "name",
+    [None, b"\6\0\0\0" + bytes(range(1, 21)), b"iqn.2026-11.mg:node1,i,0x00023d000001"],
+    ids=["no full status", "a transport that this node lacks", "istgt"],
+)
+def test_another_programs_reservation_is_no_mark_if_the_names_cannot_be_compared(type_: int, name: bytes) -> None:
+    disk = target(type_, (0xA1, True, name or b""))
+    if name is None:
+        disk.answers[PersistentReserveIn.READ_FULL_STATUS] = None
+    assert seen(disk) == ()
+    assert reservation.marks(disk.reserve_in, lambda: HERE.initiators, refused=lambda: True)
+
+
+@pytest.mark.parametrize("failing", list(PersistentReserveIn))
+@pytest.mark.parametrize("answer", [OSError(errno.EIO, "aborted"), b"", b"\0\0\0\0\0\1\0\0"])
+def test_a_failed_query_is_no_mark_if_the_sectors_can_be_read(failing, answer, monkeypatch) -> None:
+    disk = target(5, (0xA1, True, THEIRS), (0xB2, False, OURS))
+    disk.answers[failing] = answer
+
+    def reserve_in(action):
+        if isinstance(said := disk.answers.get(action), OSError):
+            raise said
+        return said
+
+    monkeypatch.setattr(disk, "reserve_in", reserve_in)
+    assert seen(disk) == ()
+    disk.broken = True
+    with pytest.raises(OSError, match="Input/output"):
+        seen(disk)
+
+
+def test_a_query_that_meets_a_transition_is_repeated_after_the_read(monkeypatch) -> None:
+    disk, answers = target(5, (0xA1, True, THEIRS)), [NotNow(errno.EAGAIN, "in transition")]
+
+    def reserve_in(action):
+        if answers:
+            raise answers.pop()
+        return disk.answers[action]
+
+    monkeypatch.setattr(disk, "reserve_in", reserve_in)
+    assert owners(disk) == [("scsi-pr", "iqn.2026-11.mg:node2")]
 
 
 @pytest.mark.parametrize(

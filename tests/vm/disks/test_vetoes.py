@@ -104,7 +104,7 @@ tell("free")
 out = os.open(f"/dev/{disks[0]}", os.O_RDWR)  # include/uapi/linux/pr.h: IOC_PR_REGISTER, IOC_PR_RESERVE
 fcntl.ioctl(out, 0x401870C8, bytearray(struct.pack("QQII", 0, 0xA1, 0, 0)))
 fcntl.ioctl(out, 0x401070C9, bytearray(struct.pack("QII", 0xA1, 3, 0)))
-tell("reserved")
+tell("reserved", "sas.60014050000000c1")
 tell("ours", "sas.60014050000000b1")
 """
 
