@@ -18,6 +18,7 @@ from pathlib import Path
 from enforcer.model.resource import DevNum
 from enforcer.storage import candidates, hardware, names, paths, sysfs
 from enforcer.storage._commands import sending
+from enforcer.storage._commands.not_now import NotNow
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
 from enforcer.storage.two_commands import both
 
@@ -83,7 +84,7 @@ def names_now(disks: DiskAccess, path: DiskPath) -> tuple[str, ...] | None:
     It takes as long as the disk does. Raises OSError if no LUN answers there, Unreadable and VpdError.
     """
     if not path.runs():
-        raise OSError(errno.ENOLINK, "it is down")
+        raise (NotNow if paths.no_path(disks, path.dev) else OSError)(errno.ENOLINK, "it is down")
     try:
         found = _scsi(disks, path) if path.controller is None else _nvme(disks, path.disk, path.controller)
     except OSError as error:

@@ -12,6 +12,7 @@ its end may be used all the same: this kernel reaches no sector that its lease l
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import time
 from collections.abc import Collection, Mapping
@@ -23,6 +24,8 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.volumes import volume_name
 from enforcer.storage import caches, parttable, paths
+from enforcer.storage._commands.access import require_access
+from enforcer.storage._commands.not_now import passes, until_ready
 from enforcer.storage.caches import TableSeen
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
 from enforcer.workflow.disks.devices import Devices
@@ -98,19 +101,24 @@ class PartitionTables:
 
         ``tables``: by disk, the answers to :meth:`questions`. A disk that is newer than they are is asked now.
         """
+        tables = await self._when_ready(lun, tables)
         wholes, down, live = self._wholes(lun), dict[DevNum, str](), None
         for device in wholes:
             try:
                 table = tables[device.dev] if device.dev in tables else await self._table(device)
                 if isinstance(table, Exception):
                     raise table
+            except (OSError, EnforcerError) as error:
+                down[device.dev] = _unread(device, error)  # another path may do, as beside a port on standby
+                continue
+            try:
                 digest, whole = table
                 if self._digests.get(device.dev, digest) != digest:
                     log.info("%s: the partition table has changed", device.name)
                     # refused while a partition is in use, and by a map: then each part that is wanted is compared
                     await asyncio.to_thread(caches.reread_partitions, self._disks, device.dev)
                     await self._devices.look_again(lun)
-            except (OSError, TimeoutError, EnforcerError) as error:
+            except (OSError, EnforcerError) as error:
                 if not paths.is_down(error):
                     return _unread(device, error)
                 down[device.dev] = _unread(device, error)  # another path may do
@@ -123,6 +131,26 @@ class PartitionTables:
             if trouble := await self._misplaced(device, wanted, by=live) if live else down[device.dev]:
                 return trouble
         return ""
+
+    async def _when_ready(self, lun: str, tables: Mapping[DevNum, Any]) -> Mapping[DevNum, Any]:
+        """Ask again while no path has shown the table and one says "not now", until the caller's deadline."""
+
+        def reasons_to_wait() -> list[OSError]:
+            answers = tables.values()
+            return [] if any(isinstance(each, TableSeen) for each in answers) else list(filter(passes, answers))
+
+        async def again() -> None:
+            nonlocal tables
+            questions = self.questions(lun)
+            answers = await self._disks.ask_in_turn(questions, in_order=0)
+            tables = {each.about: answer for each, answer in zip(questions, answers, strict=True)}
+            for error in reasons_to_wait():
+                raise error
+
+        if reasons_to_wait():
+            with contextlib.suppress(OSError):
+                await until_ready(again)
+        return tables
 
     async def _misplaced(
         self, disk: Device, wanted: Collection[ResourceId], table: str = "", by: Device | None = None
@@ -179,20 +207,29 @@ class PartitionTables:
         """What the LUN is read through: its multipath map if it has one, for a path may be a standby or dead."""
         whole = self._devices.exactly(ResourceId(lun))
         maps = [d for d in whole if d.carrier and d.below]
-        return maps or [d for d in whole if not d.below]
+        disks = [d for d in whole if not d.below]
+        return maps or [d for d in disks if d.size_bytes] or disks  # an unavailable port tells no size
 
     async def _table(self, device: Device) -> TableSeen:
         seen: TableSeen = await self._disks.ask(*self._question(device))
         return seen
 
     def _question(self, device: Device) -> Question:
-        return Question(TABLE, device.dev, partial(caches.partition_table, self._disks, device.dev))
+        one_of_several = not device.below and any(len(self._wholes(r.lun)) > 1 for r in device.resources)
+
+        def read() -> TableSeen:
+            if one_of_several:
+                require_access(self._disks, device.dev)
+            return caches.partition_table(self._disks, device.dev)
+
+        return Question(TABLE, device.dev, read)
 
     async def _list(self, disk: Device, table: str) -> Listing:
         """Another program reads the list. That takes longer than a lease, so the same table is not read twice."""
         of, listed = self._lists.get(disk.dev, ("", {}))
-        if not table or table != of:
-            listed = await self._disks.ask(LIST, disk.dev, partial(parttable.on_disk, self._disks, disk.dev))
+        if not table or table != of or not listed:  # partx lists nothing if its read has failed
+            read = partial(parttable.on_disk, self._disks, disk.dev)
+            listed = await until_ready(partial(self._disks.ask, LIST, disk.dev, read))
             self._lists[disk.dev] = table, listed
         return listed
 

@@ -22,6 +22,7 @@ from enforcer.model.request_clock import wait_s
 from enforcer.model.resource import Device, DevNum
 from enforcer.model.volumes import CHANGE
 from enforcer.storage import inquiry
+from enforcer.storage._commands.not_now import passes
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.inquiry import DiskPath
 from enforcer.workflow.disks.devices import Devices
@@ -42,6 +43,7 @@ class _Answer:
 
     other: str = ""  # the LUN that it leads to instead
     silent: str = ""  # why it has not answered
+    not_now: bool = False  # that will pass
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +82,10 @@ class PathChecks:
         asked = {lun: {path: self._ask(path) for path in self._paths(lun)} for lun in sorted(luns)}
         for lun, questions in asked.items():
             await _answers(questions.values(), end_s)
+            while _all_wait(questions.values()) and time.monotonic() + EVERY_S < end_s:
+                await asyncio.sleep(EVERY_S)
+                questions.update({path: self._ask(path) for path in questions})
+                await _answers(questions.values(), end_s)
             if wrong := [path for path in questions if path in self._wrong]:
                 return Denied(Standing.UNKNOWN, self._wrong[wrong[0]], (), inquiry.rescan_command(wrong), IDENTITY)
             silent = {path: why for path, question in questions.items() if (why := _silence(question))}
@@ -175,7 +181,7 @@ class PathChecks:
             names = await asyncio.to_thread(inquiry.names_now, self._disks, path)
             answer = await self._compare(path, names) if names is not None else _Answer()
         except (OSError, EnforcerError) as error:
-            answer = _Answer(silent=getattr(error, "strerror", None) or str(error))
+            answer = _Answer(silent=getattr(error, "strerror", None) or str(error), not_now=passes(error))
             if since_s is not None:
                 self._due.setdefault(path, since_s)  # at the end: the others have their turn first
         finally:
@@ -234,6 +240,12 @@ class PathChecks:
 
 def _silence(question: _Question) -> str:
     return question.answer.result().silent if question.answer.done() else "no answer"
+
+
+def _all_wait(questions: Collection[_Question]) -> bool:
+    """Tell whether no path has answered, and one has said "not now"."""
+    answers = (each.answer.result() for each in questions if each.answer.done())
+    return all(map(_silence, questions)) and any(answer.not_now for answer in answers)
 
 
 async def _answers(questions: Collection[_Question], end_s: float) -> None:

@@ -17,6 +17,7 @@ the mark. No owner writes the same pulse twice, so the time between two tries co
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import functools
 import math
@@ -34,6 +35,8 @@ from enforcer.model.lease import HOST, Denied, HeldLease, Liveness, Standing
 from enforcer.model.request_clock import during, left_s, own_limits
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId
 from enforcer.model.volumes import is_change, is_volume
+from enforcer.storage._commands.access import require_access
+from enforcer.storage._commands.not_now import passes, until_ready
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
 from enforcer.storage.vetoes import local, lvm, marks, medium, ocfs2, recovery, reservation
 from enforcer.storage.vetoes.local import Local
@@ -172,7 +175,7 @@ class Vetoes:
             if not answers or look.media != self._media(wanted):  # another partition table was on the disk
                 look = self.look(wanted)
                 answers = await self._disks.ask_in_turn(look.questions, in_order=0)
-            before = _seen(look, await self._renewed(look, answers), theirs)
+            before = _seen(look, await self._renewed(look, await self._when_ready(look, answers)), theirs)
             if denied := self._gone(wanted, look):
                 return denied
             if not any(before.values()):
@@ -206,7 +209,8 @@ class Vetoes:
         while pause_s > 0:
             await asyncio.sleep(pause_s)
             asked_s = time.monotonic()
-            after = _seen(look, await self._disks.ask_in_turn(look.questions, in_order=0), theirs)
+            answers = await self._disks.ask_in_turn(look.questions, in_order=0)
+            after = _seen(look, await self._when_ready(look, answers), theirs)
             self._judge(after, facts)
             read_s = time.monotonic()
             for device, found in after.items():
@@ -248,6 +252,20 @@ class Vetoes:
         if len(self._first_seen_s) > _MOST_WATCHED:
             del self._first_seen_s[next(iter(self._first_seen_s))]
         return first_s + mark.still_s
+
+    async def _when_ready(self, look: Look, answers: Sequence[Any]) -> Sequence[Any]:
+        """Look at all disks again while one says "not now", until the caller's deadline."""
+
+        async def again() -> None:
+            nonlocal answers
+            answers = await self._disks.ask_in_turn(look.questions, in_order=0)
+            for error in filter(passes, answers):
+                raise error
+
+        if any(map(passes, answers)):
+            with contextlib.suppress(OSError):
+                await until_ready(again)
+        return answers
 
     async def _renewed(self, look: Look, answers: Sequence[Any]) -> Sequence[Any]:
         """Ask those disks again whose answers have grown old beside a slow one."""
@@ -372,18 +390,21 @@ class Vetoes:
         return self._uses.busy(device.dev) and not all(r in wanted for r in device.resources)
 
     def _read(self, paths: list[Device], here: Callable[[], Local]) -> tuple[Device, tuple[Mark, ...]] | None:
-        """By the first path that can be read. None if nobody can open any. Raises _Refused."""
-        trouble: OSError | None = None
-        for device in paths:
+        """By the first path that can be read. None if nobody can open any. Raises OSError."""
+        troubles: list[OSError] = []
+        # A path that was found while its port was unavailable has no size, and would show no mark.
+        for device in [each for each in paths if each.size_bytes] or paths:
             try:
+                if len(paths) > 1 and not device.name.startswith("dm-"):
+                    require_access(self._disks, device.dev)
                 with medium.opened(self._disks, device.dev) as disk:
                     since_release = functools.partial(self.cleans.marks, device)
                     return device, look(disk, here, since_release, device.path, quote(device.resources[0].lun))
             except OSError as error:
                 if error.errno not in _NOBODY_CAN:
-                    trouble = error
-        if trouble is not None:
-            raise _Refused(paths[0], _unread(trouble.strerror or os.strerror(trouble.errno or 0)))
+                    troubles.append(error)
+        if troubles:
+            raise max(reversed(troubles), key=passes)
         return None
 
 
@@ -393,6 +414,8 @@ def _seen(look: Look, answers: Sequence[Any], but: Collection[str]) -> Looked:
     for paths, answer in zip(look.media, answers, strict=True):
         if isinstance(answer, TimeoutError):
             raise _Refused(paths[0], _unread("no answer in time"))
+        if isinstance(answer, OSError):
+            raise _Refused(paths[0], _unread(answer.strerror or os.strerror(answer.errno or 0)))
         if isinstance(answer, Exception):
             raise answer
         device, marks_there = answer

@@ -21,6 +21,7 @@ from enforcer.model.resource import DevNum, UseKind
 from enforcer.model.side_by_side import all_answers
 from enforcer.policy.rules import RuleMode
 from enforcer.storage import superblocks
+from enforcer.storage._commands.not_now import until_ready
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.paths import readable
 from enforcer.storage.superblocks import Btrfs
@@ -100,7 +101,7 @@ class EarlyReads:
 
         async def ask(dev: DevNum) -> Btrfs | None:
             try:
-                return await self._disks.ask(_SUPERBLOCK, dev, partial(read, dev))
+                return await until_ready(partial(self._disks.ask, _SUPERBLOCK, dev, partial(read, dev)))
             except OSError:
                 return None
 

@@ -23,6 +23,7 @@ from enforcer.model.request_clock import step
 from enforcer.model.resource import Mode, UseKind
 from enforcer.policy import modes
 from enforcer.storage import clusterfs
+from enforcer.storage._commands.not_now import until_ready
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.mountdata import parse_options
 from enforcer.workflow.leasing.sharing import Want
@@ -53,7 +54,7 @@ class LeaseMode:
             return GO_ON  # another program that a container calls so
         try:
             read = partial(clusterfs.cluster_fs, self._disks, found.dev)
-            shown = await self._disks.ask(SUPERBLOCK, found.dev, read)
+            shown = await until_ready(partial(self._disks.ask, SUPERBLOCK, found.dev, read))
         except TimeoutError:
             return request.refuse(Source.CLUSTER, "its superblock could not be read in time")
         except (OSError, EnforcerError) as error:

@@ -18,6 +18,7 @@ from enforcer.model.intent import Source, Verdict
 from enforcer.model.pools import Pool, PoolKind
 from enforcer.model.request_clock import own_limits
 from enforcer.model.resource import Device, UseKind
+from enforcer.storage._commands.not_now import until_ready
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.mountdata import last, parse_options
 from enforcer.storage.pools.labels import Label
@@ -46,7 +47,7 @@ def driver_of(request: Request) -> PoolKind | None:
 async def label_of(device: Device, driver: PoolKind, readings: PoolReadings, members: PoolMembers) -> Label:
     """Read the label for a request. Raises OSError."""
     with nullcontext() if members.of(device) is None else own_limits():  # a known member goes on without an answer
-        return await readings.label(device.dev, driver)
+        return await until_ready(lambda: readings.label(device.dev, driver))
 
 
 class PoolStage:
@@ -117,7 +118,7 @@ class PoolStage:
             return frozenset()
         if any(device.dev in members for members in self._watch.sets.btrfs().values()):
             return frozenset()  # another subvolume is no new writer, and the rounds see to the lease
-        return (await self._readings.label(device.dev, PoolKind.BTRFS)).pools
+        return (await until_ready(lambda: self._readings.label(device.dev, PoolKind.BTRFS))).pools
 
 
 def _raid_volume(request: Request, below: Device) -> Pool | None:

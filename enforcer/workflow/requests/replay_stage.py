@@ -27,6 +27,7 @@ from enforcer.model.resource import Device, DevNum, Mode, UseKind
 from enforcer.model.workload import READ_ONLY_MANY
 from enforcer.policy.rules import RuleMode
 from enforcer.storage import journals, read_only
+from enforcer.storage._commands.not_now import until_ready
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.vetoes import medium
 from enforcer.workflow.disks.lent_flags import LentFlags
@@ -182,7 +183,7 @@ class ReplayStage:
             with medium.opened(self._disks, device.dev) as disk:
                 return journals.is_dirty(request.found.fstype, disk.read)
 
-        return await self._disks.ask(_JOURNAL, device.dev, read)
+        return await until_ready(lambda: self._disks.ask(_JOURNAL, device.dev, read))
 
 
 def _will_read(request: Request) -> bool:

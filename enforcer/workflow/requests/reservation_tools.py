@@ -25,6 +25,7 @@ from enforcer.model.request_clock import own_limits, step
 from enforcer.model.resource import Device, DevNum, UseKind
 from enforcer.model.steps import STORE
 from enforcer.storage import guests, ports, reservations
+from enforcer.storage._commands.not_now import until_ready
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.leasing.lease_client import LeaseClient
@@ -71,7 +72,7 @@ class ReservationTools:
         named = any(self._reserved.named(r.lun) for r in (*disk.resources, *disk.former))
         try:
             with nullcontext() if named else own_limits():  # on any other disk, the tool goes on without an answer
-                return await self._disks.ask(HOLDER, disk.dev, partial(self._read_key, disk.dev))
+                return await until_ready(partial(self._disks.ask, HOLDER, disk.dev, partial(self._read_key, disk.dev)))
         except OSError as error:
             return 0 if named and error.errno not in (errno.ENOTSUP, errno.ENXIO) else None
 

@@ -17,6 +17,7 @@ from functools import lru_cache, partial
 from enforcer.model.clock import boot_ns
 from enforcer.model.request_clock import own_limits
 from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.storage._commands.not_now import until_ready
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.lvm import label, metadata
 from enforcer.storage.lvm.metadata import BadMetadata, Group
@@ -76,7 +77,7 @@ class Groups:
         read = dict[DevNum, _Disk]()
         for dev in asked:
             try:
-                read[dev] = await self._read(dev)
+                read[dev] = await until_ready(partial(self._read, dev))
             except _BadAreas as bad:
                 if not label_is_enough:
                     raise
