@@ -19,6 +19,9 @@ from typing import Any
 from tools.rig import HANG_S
 
 WE, WERO, WEAR = 1, 5, 7
+ACTIVE, STANDBY, UNAVAILABLE, TRANSITIONING = "active", "standby", "unavailable", "transitioning"
+_NOT_READY = {TRANSITIONING: 0x0A, STANDBY: 0x0B, UNAVAILABLE: 0x0C}  # ASCQ
+_ANA = {TRANSITIONING: 0x303, STANDBY: 0x302, UNAVAILABLE: 0x302}
 CHANGES = frozenset({"register", "rekey", "reserve", "preempt", "abort", "reset"})
 
 
@@ -36,6 +39,7 @@ class Array:
     kinds: tuple[int, ...] = (WE, WERO, WEAR)
     can_persist: bool = True
     persists: bool = False
+    ports: dict[str, str] = field(default_factory=dict)  # the ALUA state by registrant, unless it is active
     # what a bad array does
     unknown: set[str] = field(default_factory=set)  # commands that it refuses
     ignored: set[str] = field(default_factory=set)  # commands that it answers with success, and does not carry out
@@ -67,6 +71,9 @@ class Array:
 
     def changes(self) -> list[str]:
         return [command for _, command in self.commands if command in CHANGES]
+
+    def state(self, who: str) -> str:
+        return self.ports.get(who, ACTIVE)
 
     def admits(self, who: str) -> bool:
         return not (self.type and self.enforces) or (who == self.holder if self.type < WERO else who in self.keys)
@@ -180,7 +187,7 @@ class Link:
         return self._free.set
 
     def write(self, data: object, *, lies: bool = False) -> bool:
-        return not self.down and self.array.write(self.who, data, lies=lies)
+        return not self.down and self.array.state(self.who) == ACTIVE and self.array.write(self.who, data, lies=lies)
 
     def reach(self) -> None:
         assert self._free is None or self._free.wait(1.5 * HANG_S)
@@ -212,6 +219,11 @@ class ScsiPath(Link):
             return 0
         cdb, sense = ctypes.string_at(argument.cmdp, argument.cmd_len), 6 if self.attentions else 0
         self.attentions -= bool(sense)
+        state = self.array.state(self.who)
+        if state != ACTIVE and not (state == STANDBY and cdb[0] in (0x5E, 0x5F)):
+            ctypes.memmove(argument.sbp, struct.pack(">BxB4xB4xBB", 0x70, 2, 6, 4, _NOT_READY[state]), 14)
+            argument.status, argument.sb_len_wr = 2, 14
+            return 0
         try:
             answer = b"" if sense else self._command(cdb, ctypes.string_at(argument.dxferp, argument.dxfer_len))
         except Unknown:
@@ -292,6 +304,8 @@ class NvmePath(Link):
         if request >> 8 & 0xFF != ord("N"):
             raise OSError(errno.ENOTTY, "Inappropriate ioctl for device")
         self.reach()
+        if request & 0xFF != 0x41 and self.array.state(self.who) != ACTIVE:
+            return _ANA[self.array.state(self.who)]
         data = ctypes.string_at(argument.addr, argument.data_len)
         try:
             serve = self._admin if request & 0xFF == 0x41 else self._io

@@ -6,9 +6,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
+from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
 from enforcer.model.reservation import Kind
 from enforcer.storage import initiators
+from enforcer.storage._commands.not_now import passes
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.multipathd import MultipathdSocket
 from enforcer.storage.ports import NvmePort, Port
@@ -36,7 +38,10 @@ class Fitness:
         return self._of_node[1]
 
     async def against(self, member: Membership, kind: Kind, *, volatile: bool) -> str:
-        """The first reason, or "". ``volatile``: the storage may forget. It notes the member's initiators."""
+        """The first reason, or "". ``volatile``: the storage may forget. It notes the member's initiators.
+
+        Raises EnforcerError if the storage says "not now" for too long. That is no reason to do without a reservation.
+        """
         ports = member.ports
         if len(names := sorted({r.lun for path in ports.paths() for r in path.resources})) > 1:
             # giving back the one would end the reservation of the other
@@ -52,6 +57,9 @@ class Fitness:
                 return VOLATILE
             member.initiators = await self._initiators(ports)
         except OSError as error:
+            if passes(error):
+                hint = "try again; if that lasts, check the ports of the storage array: multipath -ll"
+                raise EnforcerError(f"{member.lun} cannot be reserved now: {why(error)}", hint=hint) from None
             return why(error)
         return member.unable or self._against_initiators(member) or await self._against_multipathd(ports)
 

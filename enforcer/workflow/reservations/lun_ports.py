@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Sends reservation commands to a LUN by its paths, of which any may be dead or silent."""
+"""Sends reservation commands to a LUN by its paths, of which any may be dead, silent or inaccessible."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 import errno
 import itertools
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
 from typing import TypeVar
 
@@ -17,7 +17,9 @@ from enforcer.model.reservation import Abilities, Kind, Report
 from enforcer.model.resource import Device, DevNum
 from enforcer.model.side_by_side import first_answer, most_answers
 from enforcer.storage import _targets, ports
+from enforcer.storage._commands.not_now import Inaccessible, NotNow, passes, until_ready
 from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.paths import is_down
 from enforcer.storage.ports import Port
 from enforcer.workflow.disks.catalogue import KnownDevices
 from enforcer.workflow.disks.lun_commands import Commands
@@ -28,6 +30,7 @@ LOOK_S = 4.0  # for a path's answer. Then the next path is asked beside it, or t
 _OTHERS_S = LOOK_S + 1.0  # for the other paths, after one has known no reservations
 MOVE_S = 8.0  # for the storage to change the holder, where no caller waits
 ABORT_S = 40.0  # for an abort or a reset, which wait for writes. The driver gives up before.
+_MAP_PATH_S = 1.0  # for a path of a map that is in transition, after another has answered
 _POLL_S = 0.2
 UNANSWERED = "it has not answered an earlier command"
 
@@ -38,7 +41,10 @@ def why(error: Exception) -> str:
 
 
 class LunPorts:
-    """The paths of one LUN. All commands raise OSError, also TimeoutError."""
+    """The paths of one LUN. All commands raise OSError, also TimeoutError.
+
+    A command that any path may carry waits while the storage says "not now". One for a certain path does not.
+    """
 
     def __init__(self, lun: str, devices: KnownDevices, disks: DiskAccess) -> None:
         self.lun, self._devices, self._disks = lun, devices, disks
@@ -119,16 +125,35 @@ class LunPorts:
         paths = [path.dev for path in self.paths()]
         if self.nvme:
             return dict.fromkeys(paths, await self.by_any(command))
-        outcomes: list[T | OSError] = []
-        for group in [[dev] for dev in paths] if in_turn else [paths]:
-            outcomes += await most_answers((self.by(dev, command, wait_s(LOOK_S)) for dev in group), LOOK_S)
-        answers = {dev: each for dev, each in zip(paths, outcomes, strict=True) if not isinstance(each, OSError)}
-        errors = [each for each in outcomes if isinstance(each, OSError)]
-        for error in errors:
-            if isinstance(error, FileExistsError) or not answers:
-                raise error
-        if not answers:
-            raise _no_path()
+        answers: dict[DevNum, T] = {}
+        errors: dict[DevNum, OSError] = {}
+
+        async def ask(asked: list[DevNum]) -> None:
+            for group in [[dev] for dev in asked] if in_turn else [asked]:
+                outcomes = await most_answers((self.by(dev, command, wait_s(LOOK_S)) for dev in group), LOOK_S)
+                for dev, outcome in zip(group, outcomes, strict=True):
+                    if isinstance(outcome, OSError):
+                        errors[dev] = outcome
+                    else:
+                        answers[dev] = outcome
+            for error in errors.values():
+                if isinstance(error, FileExistsError):
+                    raise error
+            if not answers:
+                raise _most_telling(errors.values())
+
+        def in_transition() -> list[DevNum]:
+            return [dev for dev, error in errors.items() if dev not in answers and type(error) is NotNow]
+
+        async def ask_late_ones() -> None:
+            await ask(in_transition())
+            for dev in in_transition():
+                raise errors[dev]
+
+        await _when_ready(partial(ask, paths), LOOK_S)
+        if in_transition():
+            with contextlib.suppress(NotNow):  # a map can do without such a path, but the caller may have named it
+                await until_ready(ask_late_ones, _MAP_PATH_S if self.maps() else wait_s(LOOK_S) / 2)
         self._good = self._good if self._good in answers else min(answers)
         return answers
 
@@ -146,17 +171,37 @@ class LunPorts:
                 raise _no_path()
             return path
 
-        return await first_answer([partial(ask, path) for path in paths], 0.0, lambda e: isinstance(e, OSError))
+        asks = [partial(ask, path) for path in paths]
+        return await until_ready(partial(first_answer, asks, 0.0, lambda error: isinstance(error, OSError)))
 
     async def move(self, command: Callable[[Port], T], among: Collection[DevNum], within_s: float = MOVE_S) -> T:
-        """Send a command that may move the reservation, once, by one of these paths. If all are silent, it waits."""
-        paths = [path.dev for path in self.paths() if path.dev in among]
-        if paths and all(map(self._silent, paths)):  # they may only be slower than the path that answered last
-            await first_answer([partial(self._await_answer, path) for path in paths], 0.0, lambda _: False)
-        self._moving = next((p.dev for p in self.paths() if p.dev in among and not self._silent(p.dev)), None)
-        if self._moving is None:
-            raise _no_path()
-        return await self.by(self._moving, command, wait_s(within_s))
+        """Have one of these paths execute a command that may move the reservation. If all are silent, it waits.
+
+        The command is sent again only after an answer that proves that it was not executed. If no path takes it,
+        :func:`is_unexecuted` holds for the error.
+        """
+
+        async def by_each() -> T | Inaccessible:
+            paths = [path.dev for path in self.paths() if path.dev in among]
+            if paths and all(map(self._silent, paths)):  # they may only be slower than the path that answered last
+                await first_answer([partial(self._await_answer, path) for path in paths], 0.0, lambda _: False)
+            errors = []
+            for path in (each.dev for each in self.paths() if each.dev in among and not self._silent(each.dev)):
+                self._moving = path
+                try:
+                    return await self.by(path, command, wait_s(within_s))
+                except OSError as error:
+                    if not is_unexecuted(error):
+                        raise
+                    errors.append(error)
+            failed = _most_telling(errors)
+            if isinstance(failed, Inaccessible) and len(paths) < len(self.paths()):
+                return failed  # the LUN may have gone to one of the other paths for good, so waiting would not help
+            raise failed
+
+        if isinstance(answer := await _when_ready(by_each, within_s), Inaccessible):
+            raise answer
+        return answer
 
     async def reset(self, among: Collection[DevNum]) -> None:
         """Reset the LUN by one of these paths. The kernel refuses that while the adapter resets another LUN."""
@@ -183,7 +228,10 @@ class LunPorts:
         persist = (await self.abilities()).can_persist
 
         def command(port: Port) -> None:
-            ports.unregister(port, keys, kind, spare, persist=persist)
+            try:
+                ports.unregister(port, keys, kind, spare, persist=persist)
+            except OSError as error:  # its first commands may have been executed, so no other path must begin anew
+                raise OSError(errno.EIO, why(error)) if is_unexecuted(error) else error from None
 
         await self.move(command, [path.dev for path in self.paths()])
 
@@ -195,10 +243,13 @@ class LunPorts:
 
     async def by_any(self, command: Callable[[Port], T], last_s: float = LOOK_S) -> T:
         """Send a command that may be repeated, until a path answers. The last path has at least ``last_s``."""
-        failed: OSError = _no_path()
+        return await _when_ready(partial(self._by_first, command, last_s), last_s)
+
+    async def _by_first(self, command: Callable[[Port], T], last_s: float) -> T:
+        errors: list[OSError] = []
         paths = sorted((path.dev for path in self.paths()), key=self._silent)
         if not paths:
-            raise failed
+            raise _no_path()
         live = [path for path in paths if not self._silent(path)]
         limit = asyncio.timeout(None)
 
@@ -206,21 +257,21 @@ class LunPorts:
             await self._await_answer(path)
             return await self.by(path, command, wait_s(last_s if [path] == live[-1:] else LOOK_S))
 
-        def passes(error: BaseException) -> bool:
-            nonlocal failed
+        def goes_on(error: BaseException) -> bool:
             if not isinstance(error, OSError) or error.errno == errno.EEXIST:
                 return False
-            # A path whose port is being mapped anew knows no command, and the others may.
-            failed = failed if failed.errno == errno.ENOTSUP else error
-            if failed.errno == errno.ENOTSUP:  # the request goes on with this answer, so a hung path must leave it time
+            errors.append(error)
+            # A path whose port is being mapped anew may know no command, and the others do. Or the request goes on
+            # with this answer, or asks again. So a hung path must leave it time.
+            if any(each.errno == errno.ENOTSUP or isinstance(each, NotNow) for each in errors):
                 limit.reschedule(asyncio.get_running_loop().time() + _OTHERS_S)
             return True
 
         try:
             async with limit:
-                return await first_answer([partial(ask, path) for path in paths], LOOK_S, passes)
+                return await first_answer([partial(ask, path) for path in paths], LOOK_S, goes_on)
         except OSError as error:
-            raise error if error.errno == errno.EEXIST else failed from None
+            raise error if error.errno == errno.EEXIST else _most_telling(errors) from None
 
     async def by(self, path: DevNum, command: Callable[[Port], T], within_s: float = LOOK_S) -> T:
         """Send a command by one path. It never overtakes an earlier one there."""
@@ -249,6 +300,31 @@ class LunPorts:
 
     def _silent(self, path: DevNum) -> bool:
         return path in self._late and self._commands.unanswered(str(path))
+
+
+def is_unexecuted(error: BaseException) -> bool:
+    """Tell whether an error proves that the storage has not executed a command that may move the reservation."""
+    return isinstance(error, NotNow) or is_down(error)
+
+
+async def _when_ready(ask: Callable[[], Awaitable[T]], own_s: float) -> T:
+    """Ask again until the caller's deadline. Without a caller, wait ``own_s`` for the storage, and not for a path."""
+    if left_s():
+        return await until_ready(ask)
+    try:
+        return await ask()
+    except NotNow:
+        return await until_ready(ask, own_s)
+
+
+def _most_telling(errors: Iterable[OSError]) -> OSError:
+    """Pick the error that speaks for the LUN, of those of its paths. Of equal ones, that is the last."""
+
+    def rank(error: OSError) -> tuple[bool, ...]:
+        has_failed = not (passes(error) or is_down(error) or isinstance(error, TimeoutError))
+        return error.errno == errno.ENOTSUP, type(error) is NotNow, has_failed, passes(error)
+
+    return max(reversed(list(errors)), key=rank, default=_no_path())
 
 
 def _no_path() -> OSError:

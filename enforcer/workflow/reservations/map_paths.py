@@ -5,6 +5,9 @@ multipathd uses a path as soon as it is back. If the path is not registered, its
 path leaves the map if it is dead at the grant, fails later, or loses its key. Each way back is a table load, which the
 gate holds while the path is registered. In no table the path cannot write, so it does no harm if this node has been
 evicted meanwhile.
+
+A registered path whose port is inaccessible or in transition keeps its login, and so its key. It stays in the map, so
+a switch of the controllers needs nothing of us.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Device, DevNum
 from enforcer.model.roster import Member, Role
 from enforcer.storage import dmtable, key_notes
+from enforcer.storage._commands.not_now import NotNow
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.multipathd import MultipathdSocket
 from enforcer.storage.paths import failed_paths, is_down
@@ -55,6 +59,7 @@ class MapPaths:
         self._disks, self._multipathd, self._file, self._used = disks, multipathd, run_dir / FILE, used
         self.withheld = key_notes.withheld_paths(run_dir)
         self.loads = TableLoads(disks)
+        self._refused: set[tuple[str, str]] = set()  # as ``withheld``, but they may have a key that nobody has checked
         self._soon: set[asyncio.Task[None]] = set()
         self._keys: dict[tuple[str, str], int] = {}
         with contextlib.suppress(OSError, ValueError):
@@ -131,8 +136,7 @@ class MapPaths:
         ports = member.ports
         failed = await asyncio.to_thread(self._failed, ports.maps())
         for path in (path for path in ports.paths() if path.dev in failed):
-            with contextlib.suppress(OSError):
-                await ports.by(path.dev, lambda port: port.report())
+            if await _is_logged_in(ports, path.dev):
                 continue
             failed = await asyncio.to_thread(self._failed, ports.maps())
             if path.dev in failed and (await self._mapped(ports) & member.registered) - failed:
@@ -173,14 +177,15 @@ class MapPaths:
     async def offer(self, ports: LunPorts) -> None:
         """Give multipathd the withheld paths that answer again. Raises nothing."""
         paths = {path.name: path for path in ports.paths()}
-        for withheld in sorted(each for each in self.withheld if each[0] == ports.lun):
+        for withheld in sorted(each for each in self.withheld | self._refused if each[0] == ports.lun):
             with contextlib.suppress(OSError):
                 if path := paths.get(withheld[1]):
                     await ports.by(path.dev, lambda port: port.report())
                 async with self._turns[ports.lun]:
-                    if path is not None and withheld in self.withheld:
+                    if path is not None and withheld in self.withheld | self._refused:
                         await self._multipathd.ask(f"add path {path.name}", MOVE_S)
                     if path is None or not ports.maps() or path.dev in await self._mapped(ports):
+                        self._refused.discard(withheld)
                         self._note(self.withheld - {withheld})
 
     async def admit(self, member: Membership, mapped: DevNum | None, paths: Collection[Device]) -> str:
@@ -199,25 +204,50 @@ class MapPaths:
                 return ""
             if entry.deposed:
                 return DEPOSED
+            unready: dict[Device, OSError] = {}
             for path in new:
-                if reason := await self._admit(member, entry, path):
+                try:
+                    reason = await self._admit(member, entry, path)
+                except OSError as error:
+                    self._refused.add((ports.lun, path.name))
+                    if not (isinstance(error, NotNow) or is_down(error)):
+                        raise
+                    unready[path] = error
+                    continue
+                if reason:
                     return f"{path.name}: {reason}"
+            if unready:
+                await self._let_pass(member, entry, unready, live.union(path.dev for path in paths if path not in new))
         except (OSError, EnforcerError) as error:
             return f"a new path cannot be registered: {why(error)}"
         return ""
 
+    async def _let_pass(
+        self, member: Membership, entry: Member, unready: dict[Device, OSError], older: set[DevNum]
+    ) -> None:
+        """Let paths that take no command pass, and take them out again. Raises their error if that is not safe.
+
+        multipathd puts such a path into each table, so a refusal would keep the good ones out too.
+        ``older``: the paths that the table need not register.
+        """
+        ports = member.ports
+        if unknown := [error for path, error in unready.items() if (ports.lun, path.name) not in self.withheld]:
+            # Such a path may have got a key after an eviction. It has answered, so no registration is still under way.
+            if not all(isinstance(error, NotNow) for error in unknown) or not (older or member.registered):
+                raise unknown[0]
+            report = await ports.report()
+            if report.type and (report.type == Kind.WE or not await _is_still_writer(member, entry, report)):
+                raise unknown[0]
+        passed = {(ports.lun, path.name) for path in unready}
+        self._refused -= passed
+        self._note(self.withheld | passed)
+        self._soon.add(task := asyncio.create_task(self._withhold_soon(member)))
+        task.add_done_callback(self._soon.discard)
+
     async def _admit(self, member: Membership, entry: Member, path: Device) -> str:
         ports, key, admitted = member.ports, entry.key, path.dev in member.registered
         member.registered.discard(path.dev)
-        try:
-            before = await ports.by(path.dev, lambda port: port.report())
-        except OSError as error:
-            if not is_down(error) or (ports.lun, path.name) not in self.withheld:
-                raise
-            # Each reconfiguration finds the dead path again. A refusal would keep the live ones out, too.
-            self._soon.add(task := asyncio.create_task(self._withhold_soon(member)))
-            task.add_done_callback(self._soon.discard)
-            return ""
+        before = await ports.by(path.dev, lambda port: port.report())
         if not before.type:
             return ""  # it has vanished; the watch raises the alarm
         if not before.held_by(key):
@@ -241,9 +271,7 @@ class MapPaths:
                 member.registrations = 0  # so the next look asks all paths: this one may hide the loss of another
             # If nobody has preempted the key until now, a later preemption removes this registration too.
             after = await ports.by(path.dev, lambda port: port.report())
-            undo = not after.held_by(key) or (
-                after.type == Kind.WEAR and (await member.read()).member(member.me) != entry
-            )
+            undo = not await _is_still_writer(member, entry, after)
             if not undo:
                 member.registered.add(path.dev)
             return DEPOSED if undo else ""
@@ -288,6 +316,19 @@ async def _entry(member: Membership) -> Member | None:
         if not member.own_keys(await member.ports.report()):
             return None
     return (await member.read()).member(member.me)
+
+
+async def _is_still_writer(member: Membership, entry: Member, report: Report) -> bool:
+    """Under WEAR, a key that was registered after an eviction holds the reservation too. Raises StoreUnavailable."""
+    return report.held_by(entry.key) and (report.type != Kind.WEAR or (await member.read()).member(member.me) == entry)
+
+
+async def _is_logged_in(ports: LunPorts, path: DevNum) -> bool:
+    try:
+        await ports.by(path, lambda port: port.report())
+    except OSError as error:
+        return isinstance(error, NotNow)
+    return True
 
 
 async def _look_for_key(member: Membership, entry: Member, path: DevNum) -> bool:

@@ -22,6 +22,7 @@ from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import DevNum
 from enforcer.model.roster import Boot, Member, Role, Roster
 from enforcer.model.steps import STORE
+from enforcer.storage._commands.not_now import Inaccessible
 from enforcer.storage.key_notes import KeyNote
 from enforcer.storage.ports import Port
 from enforcer.storage.reservations import is_kept, key_of_node, new_key, same_node
@@ -31,7 +32,7 @@ from enforcer.workflow.reservations._bystanders import BesideBystander, Bystande
 from enforcer.workflow.reservations._hidden_paths import HIDDEN_PATHS, HiddenPaths
 from enforcer.workflow.reservations._method import Method
 from enforcer.workflow.reservations.joining import End, Goal, Progress, Step
-from enforcer.workflow.reservations.lun_ports import ABORT_S, UNANSWERED, LunPorts, why
+from enforcer.workflow.reservations.lun_ports import ABORT_S, UNANSWERED, LunPorts, is_unexecuted, why
 
 T = TypeVar("T")
 TRIES = 8  # of a loop that only a race makes go round more than three times
@@ -168,7 +169,11 @@ class Membership:
                     return BesideBystander(End.UNFIT, use)
                 # Behind hidden paths, a guest may still join others, and remove the keys that fenced nodes have left.
                 relied_on = bool(goal.victims) or step.reserve or (holds_back and report.type != Kind.WEAR)
-                progress = await self._do(step, progress, report, goal, method, relied_on=relied_on)
+                try:
+                    progress = await self._do(step, progress, report, goal, method, relied_on=relied_on)
+                except Inaccessible:  # the LUN has gone to a controller whose paths may have no key yet
+                    await asyncio.sleep(WAIT_S)
+                    progress = replace(progress, registered=0)
         except _HiddenPathsError:
             return Step(End.UNFIT, HIDDEN_PATHS)
         except (OSError, EnforcerError) as error:
@@ -265,21 +270,29 @@ class Membership:
             if method.lio and not step.plain.issuperset(step.preempt):
                 paths = await self.ports.await_quiet(paths)
         except OSError:
-            if step.preempt:
-                await self.change(lambda roster: (joining.unbarred(roster, step), None))
+            await self._unbar(step)
             raise
         if step.reserve:
             await self.ports.move(lambda port: port.reserve(key, kind), paths)
         self._owes_reset |= step.drain
         for victim in step.preempt:
             abort = victim not in step.plain
-            if await self.ports.move(partial(_preempt, key, victim, kind, abort=abort), paths, ABORT_S) and abort:
-                aborted.append(victim)
+            try:
+                if await self.ports.move(partial(_preempt, key, victim, kind, abort=abort), paths, ABORT_S) and abort:
+                    aborted.append(victim)
+            except OSError as error:
+                if is_unexecuted(error):  # it must not count as an abort, which would spoil the proof of the next
+                    await self._unbar(replace(step, preempt=step.preempt[step.preempt.index(victim) :]))
+                raise
         if step.convert:
             await self.ports.move(lambda port: port.preempt(key, key, kind, abort=False), paths)
         if step.reset or step.drain:
             await self._reset(paths)
         return joining.done(progress, step, key, aborted)
+
+    async def _unbar(self, step: Step) -> None:
+        if step.preempt:
+            await self.change(lambda roster: (joining.unbarred(roster, step), None))
 
     async def _reset(self, paths: Collection[DevNum]) -> None:
         try:
