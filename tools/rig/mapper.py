@@ -40,6 +40,7 @@ class Mapper(OpenDisk):
         self.others: dict[DevNum, str] = {}  # the type of any other target
         self.opens: dict[DevNum, int] = {}
         self.failed: set[DevNum] = set()  # paths that their map has given up
+        self.queues = False  # a map without a path holds I/O back
 
     def remove(self, dev: DevNum) -> None:
         for maps in (self.names, self.linear, self.multipath, self.others, self.opens):
@@ -61,7 +62,7 @@ class Mapper(OpenDisk):
         if dev in self.multipath:
             paths = self.multipath[dev]
             states = (f"{path} {'F' if path in self.failed else 'A'} 0" for path in paths)
-            return _multipath(paths if table else states)
+            return _multipath(paths, queues=self.queues) if table else _multipath(states)
         if dev in self.others:
             return _spec(_MULTIPATH_SECTORS, self.others[dev].encode(), "")
         return _linear(self.linear[dev]) if dev in self.linear else b""
@@ -72,8 +73,8 @@ def table_load(dev: DevNum, table: Linear | list[DevNum]) -> bytes:
     return _message(dev, _linear(table) if isinstance(table, Linear) else _multipath(table))
 
 
-def _multipath(paths: Iterable[object]) -> bytes:
-    return _spec(_MULTIPATH_SECTORS, b"multipath", " ".join(map(str, paths)))
+def _multipath(paths: Iterable[object], *, queues: bool = False) -> bytes:
+    return _spec(_MULTIPATH_SECTORS, b"multipath", "1 queue_if_no_path " * queues + " ".join(map(str, paths)))
 
 
 def _linear(table: Linear) -> bytes:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from enforcer.model.resource import DevNum
 from tools.rig import labels
+from tools.rig.array import ACTIVE
 from tools.rig.machine import Machine
 from tools.rig.mapper import Linear, Mapper
 from tools.simulation.storage import SECTORS, Lun
@@ -44,9 +45,17 @@ class Device:
         """List its disks that take commands."""
         return [disk for disk in self.disks() if not (disk.down or disk.gone)]
 
+    def active_paths(self) -> list[Device]:
+        """List those of them that take reads and writes."""
+        return [path for path in self.paths() if path.port_state == ACTIVE]
+
+    @property
+    def port_state(self) -> str:
+        return self.lun.array_of(self.login).state(self.login) if self.lun else ACTIVE
+
     def writable(self) -> bool:
         """Tell whether a write can reach the medium now."""
-        paths = [] if self.cut else self.paths()
+        paths = [] if self.cut else self.active_paths()
         return any(not path.cut and path.lun and path.lun.array_of(path.login).admits(path.login) for path in paths)
 
     def has_strayed(self) -> bool:
@@ -163,13 +172,17 @@ class BlockLayer:
     def set_down(self, disk: Device, down: bool) -> None:
         """Let a disk fail its commands, or take them again. md drops such a member, unless it is the last one."""
         disk.down = down
-        (self.mapper.failed.add if down else self.mapper.failed.discard)(disk.dev)
+        self.check_path(disk)
         state = "offline" if disk.cut else "transport-offline" if down else "running"
         self.machine.write(self.machine.dirs[disk.name] / "device/state", state)
         members = [file for file in self.files if file.holder == "md0" and file.writes]
         if any(file.device.paths() for file in members):
             for file in members:
                 file.writes = not file.device.down
+
+    def check_path(self, disk: Device) -> None:
+        """Fail or reinstate a path, as the checker of multipathd does."""
+        (self.mapper.failed.discard if disk.active_paths() else self.mapper.failed.add)(disk.dev)
 
     def reread(self, disk: Device) -> bool:
         """Read a disk's partition table again. False if a partition is open."""

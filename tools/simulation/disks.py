@@ -19,7 +19,7 @@ from enforcer.storage.disk_access import OpenDisk
 from enforcer.storage.usage import Usage, Writer
 from enforcer.storage.vetoes.look import HEAD_BYTES
 from tools.rig import disks
-from tools.rig.array import ScsiPath
+from tools.rig.array import TRANSITIONING, ScsiPath
 from tools.rig.machine import naa, page83
 from tools.simulation.block import Device, File
 from tools.simulation.kernel import Kernel
@@ -124,10 +124,18 @@ class _Open(OpenDisk):
         sleep(self._conditions.delay_s("slow-disks", command) / 2)
         while self._conditions.hit(("hung-disks",), command):
             sleep(0.25)
+        is_io = command in ("sectors", "flush")
+        while is_io and self._is_held_back():
+            sleep(0.25)
         dice = world.thread.process.dice
-        if not self._device.paths() or (self._conditions.hit(("bad-disks",), command) and dice.random() < 0.3):
+        paths = self._device.active_paths() or ([] if is_io else self._device.paths())
+        if not paths or (self._conditions.hit(("bad-disks",), command) and dice.random() < 0.3):
             raise _error(errno.EIO)
-        return self._device.paths()[0]
+        return paths[0]
+
+    def _is_held_back(self) -> bool:
+        """The kernel repeats its own I/O while the port is in transition."""
+        return not self._device.active_paths() and any(x.port_state == TRANSITIONING for x in self._device.paths())
 
     def read(self, offset: int, length: int) -> bytes:
         if (offset, length) == (0, HEAD_BYTES):

@@ -55,3 +55,8 @@ def _separate_gateways(site: Site) -> None:
 @story(Setup(takeover="reserve", ttl_s=12))
 def _hidden_paths(site: Site) -> None:
     _play(site, "hidden-paths", 0)
+
+
+@story(Setup("multipath", "reserve", ttl_s=12))
+def _controller_switch(site: Site) -> None:
+    _play(site, "controller-switch", 0)

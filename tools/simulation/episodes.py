@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from tools.simulation import _acts, _wirings, messages
+from tools.simulation._controllers import controller_switch
 from tools.simulation._quiet import QUIET_S, Attempt, fail, nothing_stays, until_joined
 from tools.simulation.block import Device
 from tools.simulation.conditions import Fault
@@ -269,6 +270,7 @@ EPISODES = {
     "new-path": Episode(new_path, ("disks", "multipath"), ("cut",)),
     "resized-partition": Episode(resized_partition, ("partitions",)),
     "lasting-edit": Episode(lasting_edit, takeovers=("cut",)),
+    "controller-switch": Episode(controller_switch, ("multipath", "multipath", "disks", "partitions", "volumes")),
     "separate-gateways": Episode(_wirings.separate_gateways, takeovers=("reserve",)),
     "hidden-paths": Episode(_wirings.hidden_paths, takeovers=("reserve",)),
 }

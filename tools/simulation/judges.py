@@ -98,7 +98,7 @@ class Judges:
                 file.device.lun.events = events
         for kernel, file in files:
             self._promises.of_file(kernel, file)
-            for path in file.device.paths() if file.device.lun else ():
+            for path in file.device.active_paths() if file.device.lun else ():
                 if path.lun and not path.lun.array_of(path.login).admits_all(path.login):
                     self.evicted(kernel, f"the array refuses its writes by {path.name}")
 

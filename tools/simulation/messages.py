@@ -23,6 +23,7 @@ UNATTACHED = "unattached"  # the node does not see a LUN yet
 OTHER_CLUSTER = "other-cluster"  # the settings were changed to name one
 EDITED = "edited"  # a setting was changed that a reload does not apply
 REMAPPED = "remapped"  # the storage array has put another LUN behind a path
+NO_PR_HELPER = "no-pr-helper"  # the hypervisor forbids reservation commands
 RESIZED = "resized"  # a partition has another size in the kernel than in its table
 RESTORED = "restored"  # etcd has gone back in time
 GATEWAYS = "gateways"  # the nodes reach a LUN by gateways that keep separate reservations
@@ -68,6 +69,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "is kept: a member of the btrfs .* has vanished": ("disk-gone", CUT),
     "promises no cut: no disk of wwn": (CUT,),
     "no reservation is used: it has no live path": (UNATTACHED,),
+    "no reservation is used: the storage or a hypervisor aborts": (NO_PR_HELPER,),
     "no path of its map confirms its key": _DISKS,
     "is still open, but no disk is left below it|promises no cut: no disk of wwn": ("disk-gone",),
     "no reservation is used: (Input/output error|No such|it has no live path|it has not answered|no answer)": _DISKS,

@@ -35,9 +35,13 @@ class Multipathd:
             self._process.spawn(self._load)
 
     async def reconfigure(self) -> bool:
+        self.forget_deleted()
+        return True
+
+    def forget_deleted(self) -> None:
+        """Put all paths into the map again, as a reconfiguration does."""
         self._deleted.clear()
         self.paths_changed()
-        return True
 
     def _hear(self, connection: Connection, data: bytes) -> None:
         self._process.spawn(self._obey, connection, data[_LENGTH.size : -1].decode())
