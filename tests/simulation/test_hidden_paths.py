@@ -119,3 +119,19 @@ def test_it_evicts_nobody_and_gets_the_disk_after_a_fencing(stack, lio):
         assert stack == "volumes" or not array.keys
 
     check(story, takeover="reserve", stack=stack, lio=lio)
+
+
+def test_the_trial_fails_and_leaves_no_key_and_with_one_path_it_brings_the_reservation_back():
+    def story(site):
+        guest, lun = _guest(site), site.luns[0]
+        found = ask(guest, "reservation-test", lun=lun.name)
+        (failed,) = (each for each in found["checks"] if not each["ok"])
+        assert not found["fit"] and WHY in failed["says"] and not lun.array.keys
+        assert works(site, "mount") and _says_why(guest)
+        assert until(lambda: not _promised(site), 10)
+        lun.array.twins.clear()
+        assert ask(guest, "reservation-test", lun=lun.name)["fit"] and findings(guest) == {}
+        hold(site, "mount")
+        assert _promised(site) == {"node-0": "reservation"}
+
+    check(story, takeover="reserve")

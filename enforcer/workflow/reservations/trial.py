@@ -23,6 +23,7 @@ from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Device
 from enforcer.model.roster import Roster
 from enforcer.storage import ports
+from enforcer.workflow.reservations._hidden_paths import HIDDEN_PATHS
 from enforcer.workflow.reservations.joining import foreign
 from enforcer.workflow.reservations.lease_reservations import Reservations, shows
 from enforcer.workflow.reservations.lun_ports import ABORT_S, MOVE_S, why
@@ -163,7 +164,19 @@ class Trial:
         lacking = [path for path in self._paths if path.dev not in registered]
         _demand(not lacking, f"{_names(lacking)} took no key")
         await self._expect(Report(keys=frozenset({self._me.key})))
+        await self._count_paths()
         return "every path is registered"
+
+    async def _count_paths(self) -> None:
+        """Look for a hypervisor's hidden paths. The result replaces what an earlier use has found."""
+        member, trouble = self._member, self._reservations.trouble
+        if not member.hidden_paths.possible:
+            return
+        report = await self._ports.report()
+        member.hidden_paths.forget()
+        _demand(not member.hidden_paths.look(report, self._me.key, new=True), HIDDEN_PATHS)
+        if trouble.get(member.lun) == HIDDEN_PATHS:
+            trouble[member.lun] = ""
 
     async def _reserve(self, kind: Kind) -> str:
         await self._enter()
