@@ -25,7 +25,7 @@ def test_a_holder_behind_another_gateway_is_reported_and_not_evicted_and_a_fenci
     assert (san.reserved(one, volume).type, san.reserved(two, volume).type) == ("WERO", None)
 
     found = pace.until(san.ttl_s + 30, lambda: _finding(san, two), "the standby has noticed nothing", every_s=1)
-    assert found["subject"] == one.name and volume.lun in found["message"]
+    assert found["subject"] == "node-1" and volume.lun in found["message"]
     restart(san, two)
     assert _finding(san, two)
 
@@ -36,13 +36,13 @@ def test_a_holder_behind_another_gateway_is_reported_and_not_evicted_and_a_fenci
         lambda: san.records(two)[-1],
         every_s=1,
     )
-    assert "separate reservations" in str(san.ask(two, "evict", node=one.name)["error"])
+    assert "separate reservations" in str(san.ask(two, "evict", node="node-1")["error"])
     writes_on(running)
-    assert (roles(san, volume), gateways.turns(san, volume)) == ({one.name: "writer"}, [one.name])
+    assert (roles(san, volume), gateways.turns(san, volume)) == ({"node-1": "writer"}, [one.name])
 
     (member,) = san.roster(volume)
     one.power_off()
-    works(san, two, san.cli(f"fence confirm {one.name} --boot-id {member['boot_id']} --yes"))
+    works(san, two, san.cli(f"fence confirm node-1 --boot-id {member['boot_id']} --yes"))
     taken_over(san, two, stack.mount)
     works(san, two, f"grep -qx synced {stack.place}/f && echo new >{stack.place}/g && {stack.umount}")
     assert gateways.turns(san, volume) == [one.name, two.name]
