@@ -1,16 +1,19 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The array as a test controls it: volumes, LUN numbers, portals, power, and its record of writes."""
+"""The array as a test controls it: volumes, LUN numbers, portals, controllers, power, and its record of writes."""
 
 from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
 from tools.lab.disk import SharedDisk
 from tools.lab.images import CHECKOUT
 from tools.lab.san import fabric, record
+from tools.lab.san.fabric import Access
 from tools.lab.san.record import SECTOR, Record, RecordError, Write
 from tools.lab.vm import Node
 
@@ -69,6 +72,7 @@ class Array:
         self._mib: dict[Volume, int] = {}
         self._luns: dict[tuple[str, int, int], Volume] = {}  # by transport, number and portal
         self._cuts: set[tuple[str, str]] = set()
+        self._states = [Access.OPTIMIZED.value for _ in fabric.CONTROLLERS]
         self._record = Record()
         self._off = False  # by ``power_off``, which has read the record to its end
 
@@ -129,6 +133,32 @@ class Array:
         self._cuts ^= changed
         self._set(*(("cut", *ends, not on) for ends in changed))
 
+    def controllers(self, first: Access, second: Access) -> None:
+        """Set the ALUA state of each controller, for all volumes on iSCSI. Both begin as optimized."""
+        self._states = [first.value, second.value]
+        self._set(("set_access", [each.name for each in self._mib if each.transport == fabric.ISCSI], self._states))
+
+    @contextmanager
+    def switching(self, to: int, other: Access) -> Iterator[None]:
+        """Keep all ports in transition during the block. Then one controller is optimized, and the other as given."""
+        self.controllers(Access.TRANSITIONING, Access.TRANSITIONING)
+        try:
+            yield
+        finally:
+            self.controllers(*(Access.OPTIMIZED if each == to else other for each in fabric.CONTROLLERS))
+
+    def switch(self, to: int, other: Access, transition_s: float = 1.0) -> None:
+        """Make a whole switch to a controller: see :meth:`switching`."""
+        with self.switching(to, other):
+            time.sleep(transition_s)
+
+    def set_apart(self, volume: Volume, portal: int, state: Access) -> None:
+        """Give one port of a volume a state of its own, whatever its controller does, until LIO makes the volume anew.
+
+        After the first call, the nodes must rescan that path while it is active, to learn its new port group.
+        """
+        self._call(("set_apart", volume.name, volume.number, portal, state.value))
+
     def hold(self, volume: Volume) -> None:
         """Keep each further command for a volume's data inside the array. The record has a write when it arrives."""
         self.machine.run(f"dmsetup suspend --noflush --nolockfs --noudevsync {volume.name}", 120, check=True)
@@ -160,7 +190,7 @@ class Array:
             self.enable_anew(volume)
             return
         places = [(lun, portal) for (_, lun, portal), shown in self._luns.items() if shown == volume]
-        self._call(("export_anew", volume.name, volume.number, places, restore))
+        self._call(("export_anew", volume.name, volume.number, self._states, places, restore))
 
     def power_off(self) -> None:
         """Fall silent at once. The volumes keep their data, and all reservations are lost."""
@@ -214,7 +244,7 @@ class Array:
 
     def _creating(self, volume: Volume) -> Call:
         place = volume.start // SECTOR, (self._mib[volume] << 20) // SECTOR
-        return ("create", volume.name, volume.number, volume.transport, *place)
+        return ("create", volume.name, volume.number, volume.transport, *place, self._states)
 
     def _set(self, *calls: Call) -> None:
         """An array that is off gets its settings when it boots."""

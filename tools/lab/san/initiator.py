@@ -100,6 +100,12 @@ class Initiator:
             return f"/dev/mapper/3{volume.wwid.removeprefix('naa.')}"
         return f"/dev/disk/by-id/nvme-{volume.wwid}"
 
+    @staticmethod
+    def disk(portal: int, lun: int) -> str:
+        """The link that udev makes for one path of iSCSI."""
+        address = f"{fabric.portal_address(ISCSI, portal)}:{fabric.PORT[ISCSI]}"
+        return f"/dev/disk/by-path/ip-{address}-iscsi-{fabric.name(ISCSI)}-lun-{lun}"
+
     def disks(self, volume: Volume) -> list[str]:
         """The SCSI disks of a volume, one for each path. The paths of NVMe have no device nodes."""
         return list(self.node.ask({"disks": volume.wwid}, 60)["devices"]) if volume.transport == ISCSI else []

@@ -2,7 +2,7 @@
 """The array's software: runs in its guest, and sets up LIO and nvmet through configfs.
 
 Each volume is a linear map on the array's one disk. So it can grow, and ``dmsetup suspend`` holds its writes inside
-the array.
+the array. Each volume on iSCSI has an ALUA port group for each controller.
 """
 
 from __future__ import annotations
@@ -91,15 +91,15 @@ def cut(portal: str, node: str, on: bool) -> None:
     _ip(*(f"rule {verb} pref 10 from {one} to {other} blackhole" for one, other in ((portal, node), (node, portal))))
 
 
-def create(name: str, number: int, transport: str, start: int, sectors: int) -> None:
-    """Make a volume that no node sees yet."""
+def create(name: str, number: int, transport: str, start: int, sectors: int, states: list[int]) -> None:
+    """Make a volume that no node sees yet. ``states``: see :func:`set_access`."""
     _run("dmsetup", "create", "--noudevsync", name, "--table", f"0 {sectors} linear {POOL} {start}")
     _run("dmsetup", "mknodes", name)  # no udev runs here
     if transport == ISCSI:
-        _export(name, number)
+        _export(name, number, states)
 
 
-def _export(name: str, number: int, saved: str = "") -> None:
+def _export(name: str, number: int, states: list[int], saved: str = "") -> None:
     """``saved``: the text of an APTPL file. LIO writes that file, and leaves it to user space to feed it back."""
     store = STORES / name
     _set(store, control=f"udev_path=/dev/mapper/{name}", udev_path=f"/dev/mapper/{name}", enable=1)
@@ -111,9 +111,38 @@ def _export(name: str, number: int, saved: str = "") -> None:
     for group in GROUPS:
         _set(group / f"lun/lun_{number}")
         (group / f"lun/lun_{number}/store").symlink_to(store)
+    for controller, portals in fabric.CONTROLLERS.items():
+        _add_port_group(name, number, controller, portals)
+    set_access([name], states)
 
 
-def export_anew(name: str, number: int, places: list[tuple[int, int]], restore: bool) -> None:
+def _port_group(name: str, group: int) -> Path:
+    return STORES / name / f"alua/ports{group}"
+
+
+def _add_port_group(name: str, number: int, group: int, portals: tuple[int, ...]) -> None:
+    """Make a group with implicit ALUA: only the array changes its state."""
+    _set(_port_group(name, group), tg_pt_gp_id=group, alua_access_type=1, nonop_delay_msecs=0)
+    for portal in portals:
+        _set(GROUPS[portal - 1] / f"lun/lun_{number}", alua_tg_pt_gp=_port_group(name, group).name)
+
+
+def set_apart(name: str, number: int, portal: int, state: int) -> None:
+    """Give a portal a port group of its own for a volume, and set its state."""
+    group = len(fabric.CONTROLLERS) + portal
+    if not _port_group(name, group).exists():
+        _add_port_group(name, number, group, (portal,))
+    _set(_port_group(name, group), alua_access_state=state)
+
+
+def set_access(names: list[str], states: list[int]) -> None:
+    """Give the port groups of these volumes an ALUA state for each controller."""
+    for name in names:
+        for controller, state in zip(fabric.CONTROLLERS, states, strict=True):
+            _set(_port_group(name, controller), alua_access_state=state)
+
+
+def export_anew(name: str, number: int, states: list[int], places: list[tuple[int, int]], restore: bool) -> None:
     """Make LIO's device of a volume anew. ``places``: its LUN numbers and portals."""
     for group in GROUPS:  # a command for a LUN that is gone would fail, but one without a session waits
         _set(group, enable=0)
@@ -124,9 +153,11 @@ def export_anew(name: str, number: int, places: list[tuple[int, int]], restore: 
     for group in GROUPS:
         (group / f"lun/lun_{number}/store").unlink()
         (group / f"lun/lun_{number}").rmdir()
+    for group in list((STORES / name).glob("alua/ports*")):
+        group.rmdir()
     (STORES / name).rmdir()
     file.write_text(saved)
-    _export(name, number, saved)
+    _export(name, number, states, saved)
     for lun, portal in places:
         attach(name, number, ISCSI, lun, portal)
     for group in GROUPS:
