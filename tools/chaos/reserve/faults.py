@@ -7,19 +7,22 @@ Only ``lost-abort`` and ``forgets-and-dies`` confirm a fencing. Nothing else rep
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 
 from tools.chaos.reserve.scene import LIMIT_S, Scene
 from tools.chaos.san.machines import PORTALS
 from tools.chaos.san.runner import NotLive
 from tools.lab import pace, ways
-from tools.lab.san.fabric import ISCSI
+from tools.lab.san.fabric import ISCSI, PASSIVE, Access
 from tools.lab.vm import Node, Spawned
 
 BOTH_WRITE_S = 1.0  # a deposed node that goes on has so long to write beside its successor
 # An eviction has reached the array by then, and a grant that does not wait for it has been made.
 HELD_S = 2.0
+TRANSITION_S = 3.0
 _BUSY = 8  # processes
 _RESET_NVME = "for each in /sys/class/nvme/*; do echo 1 >$each/reset_controller & done; wait"
 
@@ -339,11 +342,55 @@ def _path_loses_key(scene: Scene) -> None:
 def _array_restores(scene: Scene) -> None:
     scene.begin()
     scene.san.array.forget_reservations(scene.volume, restore=True)
-    mark = scene.san.array.mark()
-    pace.until(LIMIT_S, lambda: scene.san.array.writes(scene.volume, scene.node, since=mark), "no write", every_s=1)
+    _writes_on(scene)
     scene.recover()
     scene.only_keys_of_users()
     scene.wait_for_guarantee("reservation")
+
+
+def _writes_on(scene: Scene) -> None:
+    mark = scene.san.array.mark()
+    pace.until(LIMIT_S, lambda: scene.san.array.writes(scene.volume, scene.node, since=mark), "no write", every_s=1)
+
+
+def _controller_switch(scene: Scene) -> None:
+    """The controllers take turns, and the other one is left in each state. The filesystem moves in the last switch."""
+    scene.begin()
+    array, to = scene.san.array, scene.step.portal
+    for other in PASSIVE:
+        array.switch(to, other, TRANSITION_S)
+        _writes_on(scene)
+        scene.refused(scene.rival, "the holder is healthy")
+        to = 3 - to
+    scene.wait_for_guarantee("reservation")
+    with _beside_a_switch(scene, to):
+        _move(scene, scene.node, scene.rival)
+    array.controllers(Access.OPTIMIZED, Access.OPTIMIZED)
+    _move(scene, scene.rival, scene.node)
+    _paths_are_admitted(scene)
+
+
+def _switch_in_takeover(scene: Scene) -> None:
+    """The rival begins to evict during a transition, and the deposed node goes on after both controllers are back."""
+    scene.begin()
+    alarms = scene.alarms(scene.node)
+    _silence(scene, "cut-link")
+    scene.wait_silent()
+    with _beside_a_switch(scene, scene.step.portal):
+        scene.use(scene.rival, scene.stack)
+    scene.san.array.controllers(Access.OPTIMIZED, Access.OPTIMIZED)
+    _go_on(scene, alarms, lambda: scene.lift("cut-link"))
+
+
+@contextmanager
+def _beside_a_switch(scene: Scene, to: int) -> Iterator[None]:
+    """Begin the block during a transition, which ends by itself. The step decides the other controller's state."""
+    array = scene.san.array
+    array.controllers(Access.TRANSITIONING, Access.TRANSITIONING)
+    with ThreadPoolExecutor() as pool:
+        switch = pool.submit(array.switch, to, PASSIVE[scene.step.number % len(PASSIVE)], TRANSITION_S)
+        yield
+        switch.result()
 
 
 def _forget(scene: Scene) -> None:
@@ -384,6 +431,8 @@ ACTS: dict[str, Callable[[Scene], None]] = {
     "busy-holder": _busy_holder,
     "path-loses-key": _path_loses_key,
     "hand-over": _hand_over,
+    "controller-switch": _controller_switch,
+    "switch-in-takeover": _switch_in_takeover,
     "array-restores": _array_restores,
     "array-forgets": _array_forgets,
     "forgets-and-dies": _forgets_and_dies,

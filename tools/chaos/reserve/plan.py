@@ -34,8 +34,8 @@ class Fault:
 
 
 FAULTS = {
-    "pause-node": Fault(6),
-    "cut-link": Fault(6),
+    "pause-node": Fault(5),
+    "cut-link": Fault(5),
     "stop-keeper": Fault(3),
     "power-off": Fault(1),
     "queued-writes": Fault(2),
@@ -51,7 +51,9 @@ FAULTS = {
     "uneven-return": Fault(2),
     "busy-holder": Fault(2),
     "path-loses-key": Fault(2, (ISCSI,), (Layer.BARE,)),  # on the others, the rival's path would lose its key too
-    "hand-over": Fault(6),
+    "hand-over": Fault(4),
+    "controller-switch": Fault(2, (ISCSI,)),
+    "switch-in-takeover": Fault(2, (ISCSI,)),
     "array-restores": Fault(2, (ISCSI,)),
     "array-forgets": Fault(5),
     "forgets-and-dies": Fault(1),
