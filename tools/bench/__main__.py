@@ -154,7 +154,7 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--volumes", type=_at_least(2), metavar="N", help=f"so many volumes {sizes}")
     rounds = f"repeat each command on volumes so often, instead of {volumes.ROUNDS} times"
     made.add_argument("--rounds", type=_at_least(1), default=volumes.ROUNDS, metavar="N", help=rounds)
-    plugs = f"pull the plug so often for each ttl of the part takeover, instead of {reserved.RUNS} times"
+    plugs = f"pull the plug so often for each figure of the parts takeover and luns, instead of {reserved.RUNS} times"
     made.add_argument("--plugs", type=_at_least(1), default=reserved.RUNS, metavar="N", help=plugs)
     return made
 

@@ -6,15 +6,16 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 
-from tools.bench import figures, floor, path_length, peer, reserved
+from tools.bench import _many_luns, figures, floor, path_length, peer, reserved
 from tools.bench.figures import Figure
 from tools.lab.cluster import Cluster
+from tools.lab.san.many_luns import ManyLuns
 from tools.lab.san.reserved import ReservedSan
 from tools.lab.vm import Node
 from tools.scaling import volumes
 
 ON_PAIR = (*floor.PARTS, "mount", "memory", "tmpfs", "start", "idle")
-PARTS = (*ON_PAIR, "instructions", "volumes", "peer", "takeover")
+PARTS = (*ON_PAIR, "instructions", "volumes", "peer", "takeover", "luns")
 MANY, SOME = 500, 100  # volumes in a group
 
 
@@ -49,6 +50,7 @@ class Run:
             (["volumes"], self._volumes),
             (["peer"], self._peer),
             (["takeover"], self._takeover),
+            (["luns"], self._luns),
         ]
         found: list[Figure] = []
         for parts, take in labs:
@@ -133,3 +135,8 @@ class Run:
         with self._lab(san):
             usual = reserved.usual(san, self._plugs, _say)
         return [*usual, *reserved.shortest(self._series, self._plugs, _say)]
+
+    def _luns(self) -> list[Figure]:
+        san = ManyLuns(self._series)
+        with self._lab(san):
+            return _many_luns.measure(san, self._plugs, _say)
