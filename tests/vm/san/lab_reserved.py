@@ -55,7 +55,8 @@ async def admit(*arguments, plain=MapPaths._admit):
     return answer
 
 for port in (NvmePort, ScsiPort):
-    port.register, port.preempt = stopping(port.register), stopping(port.preempt)
+    for name in ("abilities", "register", "reserve", "preempt"):
+        setattr(port, name, stopping(getattr(port, name)))
 MapPaths._admit = admit
 sys.exit(main())
 """
