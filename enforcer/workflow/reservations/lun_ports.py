@@ -204,12 +204,15 @@ class LunPorts:
         return answer
 
     async def reset(self, among: Collection[DevNum]) -> None:
-        """Reset the LUN by one of these paths. The kernel refuses that while the adapter resets another LUN."""
-        for _ in range(ports.TRIES - 1):
-            with contextlib.suppress(BlockingIOError):
-                return await self.move(lambda port: port.reset(), among, ABORT_S)
-            await asyncio.sleep(_POLL_S)
-        return await self.move(lambda port: port.reset(), among, ABORT_S)
+        """Reset the LUN by one of these paths. It waits for the resets of any number of other LUNs."""
+
+        def command(port: Port) -> None:
+            try:
+                port.reset()
+            except BlockingIOError as error:  # scsi_ioctl_block_when_processing_errors: nothing was sent
+                raise NotNow(errno.EAGAIN, "its adapter is busy with another reset") from error
+
+        await self.move(command, among, ABORT_S)
 
     async def await_quiet(self, among: Collection[DevNum]) -> set[DevNum]:
         """Wait until some of these paths have no pending command, and return those."""
