@@ -39,8 +39,8 @@ MUTANTS = (
         "path-admitted-unchecked",
         "B: a path that was registered after an eviction gets into no table.",
         "enforcer/workflow/reservations/map_paths.py",
-        "            undo = not after.held_by(key) or (",
-        "            undo = key not in after.keys and (",
+        "            undo = not await _is_still_writer(member, entry, after)",
+        "            undo = key not in after.keys",
         f"{UNIT}_watched.py::test_a_path_that_was_registered_just_after_an_eviction_stays_out",
     ),
     Mutant(
