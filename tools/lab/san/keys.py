@@ -5,12 +5,13 @@ from __future__ import annotations
 
 import re
 import struct
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from tools.lab.san.array import Volume
 from tools.lab.san.fabric import ISCSI
 from tools.lab.san.initiator import Initiator
-from tools.lab.vm import CommandFailed
+from tools.lab.vm import CommandFailed, Node
 
 _SCSI_TYPES = {
     "Write Exclusive": "WE",
@@ -36,12 +37,17 @@ def read(initiator: Initiator, volume: Volume) -> Reserved:
     node = initiator.node
     if volume.transport != ISCSI:
         return _of_nvme(bytes.fromhex(node.run(_REPORT.format(initiator.device(volume)), check=True).out))
-    for disk in initiator.disks(volume):
+    return of_disks(node, initiator.disks(volume))
+
+
+def of_disks(node: Node, disks: Sequence[str]) -> Reserved:
+    """Ask by the first of these SCSI disks that answers. Raises CommandFailed."""
+    for disk in disks:
         ask = f"sg_persist --readonly --no-inquiry --in {disk}"
         done = node.run(f"{ask} -k || {ask} -k && {ask} -r", 120)  # the first command may get a unit attention
         if done.ok:
             return _of_scsi(done.out)
-    raise CommandFailed(f"no path of {node.name} tells the reservation of {volume.name}")
+    raise CommandFailed(f"no path of {node.name} tells the reservation of {disks}")
 
 
 def _of_scsi(text: str) -> Reserved:
