@@ -226,17 +226,17 @@ class LunPorts:
                 raise OSError(errno.EBUSY, UNANSWERED)
             await asyncio.sleep(_POLL_S)
 
-    async def unregister(self, keys: Collection[int], kind: Kind, spare: int) -> None:
+    async def unregister(self, keys: Collection[int], kind: Kind, spare: int) -> bool:
         """Remove these keys of this node, by one path: see ``ports.unregister``."""
         persist = (await self.abilities()).can_persist
 
-        def command(port: Port) -> None:
+        def command(port: Port) -> bool:
             try:
-                ports.unregister(port, keys, kind, spare, persist=persist)
+                return ports.unregister(port, keys, kind, spare, persist=persist)
             except OSError as error:  # its first commands may have been executed, so no other path must begin anew
                 raise OSError(errno.EIO, why(error)) if is_unexecuted(error) else error from None
 
-        await self.move(command, [path.dev for path in self.paths()])
+        return await self.move(command, [path.dev for path in self.paths()])
 
     async def withdraw(self, keys: Collection[int]) -> None:
         """Remove these keys from the live paths that have them. Any other key of a path stays."""

@@ -22,7 +22,6 @@ from enforcer.model.left_keys import clear_command
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Device
 from enforcer.model.roster import Roster
-from enforcer.storage import ports
 from enforcer.workflow.reservations._hidden_paths import HIDDEN_PATHS
 from enforcer.workflow.reservations.joining import foreign
 from enforcer.workflow.reservations.lease_reservations import Reservations, shows
@@ -280,9 +279,7 @@ class Trial:
 
     async def _give_up(self, report: Report) -> bool:
         """Remove this test's keys and its reservation. Tell whether that has taken a RELEASE."""
-        kind, persist = Kind(report.type or self._found.kind), (await self._ports.abilities()).can_persist
-        command = partial(ports.unregister, keys=[self._me.key], kind=kind, spare=self._second_key, persist=persist)
-        return await self._ports.move(command, [path.dev for path in self._paths])
+        return await self._ports.unregister([self._me.key], Kind(report.type or self._found.kind), self._second_key)
 
     async def _unregister(self) -> None:
         """A path gives up a key only if it has that very key."""
