@@ -36,6 +36,11 @@ def left_s() -> float:
     return max(0.0, clock.end_s - asyncio.get_running_loop().time()) if clock else 0.0
 
 
+def has_caller() -> bool:
+    """Tell whether this task works for a caller, even if that one can wait no longer."""
+    return asyncio.current_task() in _CLOCKS
+
+
 def wait_s(own_s: float) -> float:
     """Lengthen a limit to the time that the caller has left. Whoever has started the clock ends a longer wait."""
     return max(own_s, left_s())

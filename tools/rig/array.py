@@ -163,7 +163,7 @@ class Array:
 
     def reset(self, who: str) -> None:
         with self.serving(who, "reset"):
-            if "reset" not in self.loses | self.ignored:
+            if "reset" not in self.loses | self.ignored and self.state(who) in (ACTIVE, STANDBY):
                 self._drain()
 
     def _drain(self) -> None:

@@ -51,8 +51,10 @@ _NO_SUCH_LUN, _IN_TRANSITION = 0x2500, 0x040A
 _SOON_READY = (0x0401, 0x0407, 0x041D)  # becoming ready, operation in progress, configuration in progress
 _PORT_STATES = {0x040B: "is on standby", 0x040C: "is unavailable", 0x0412: "is offline"}
 _PASSIVE = (0x0400, 0x0402, 0x0403)  # the passive controller of an array without ALUA answers so
-_LINK_DOWN = (0x01, 0x0E, 0x0F, 0x14)  # DID_NO_CONNECT, DID_TRANSPORT_DISRUPTED, _FAILFAST, _MARGINAL
-_INTERRUPTED = (0x02, 0x05, 0x08, 0x0B, 0x0C, 0x0D)  # DID_BUS_BUSY, _ABORT, _RESET, _SOFT_ERROR, _IMM_RETRY, _REQUEUE
+_RECONNECTING = 0x0E  # DID_TRANSPORT_DISRUPTED
+_LINK_DOWN = (0x01, 0x0F, 0x14)  # DID_NO_CONNECT, DID_TRANSPORT_FAILFAST, DID_TRANSPORT_MARGINAL
+# DID_BUS_BUSY, DID_ABORT, DID_ERROR, DID_RESET, DID_SOFT_ERROR, DID_IMM_RETRY, DID_REQUEUE
+_INTERRUPTED = (0x02, 0x05, 0x07, 0x08, 0x0B, 0x0C, 0x0D)
 
 _DO_NOT_RETRY = 0x4000
 _NVME_CONFLICT = 0x083
@@ -85,6 +87,8 @@ def sense_codes(sense: bytes) -> tuple[int, int]:
 
 def _of_scsi(answer: ScsiAnswer, repeatable: bool) -> Meaning:
     if answer.status == _GOOD and answer.host:
+        if answer.host == _RECONNECTING and repeatable:
+            return Meaning(Outcome.TRY_AGAIN, link_down=True)
         if answer.host in _LINK_DOWN and repeatable:
             return Meaning(Outcome.TRY_ANOTHER_PATH, link_down=True)
         says = f"the adapter answered with status {answer.host:#x}"

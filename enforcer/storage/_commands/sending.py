@@ -105,7 +105,7 @@ def _settled(send: Callable[[], tuple[ScsiAnswer | NvmeAnswer, bytes]], *, repea
         case Outcome.UNSUPPORTED:
             raise Unsupported(errno.ENOTSUP, meaning.says)
         case Outcome.TRY_AGAIN:
-            raise NotNow(errno.EAGAIN, meaning.says)
+            raise NoPath("it", queues=True) if meaning.link_down else NotNow(errno.EAGAIN, meaning.says)
         case Outcome.TRY_ANOTHER_PATH:
             raise NoPath("it", queues=False) if meaning.link_down else Inaccessible(errno.EAGAIN, meaning.says)
         case Outcome.FAILED:

@@ -12,7 +12,7 @@ from functools import partial
 from typing import TypeVar
 
 from enforcer.lost._eviction import Eviction
-from enforcer.model.request_clock import left_s, wait_s
+from enforcer.model.request_clock import has_caller, left_s, wait_s
 from enforcer.model.reservation import Abilities, Kind, Report
 from enforcer.model.resource import Device, DevNum
 from enforcer.model.side_by_side import first_answer, most_answers
@@ -207,10 +207,12 @@ class LunPorts:
         """Reset the LUN by one of these paths. It waits for the resets of any number of other LUNs."""
 
         def command(port: Port) -> None:
+            port.report()  # a port that refuses this need not take part in a reset: SPC-4 5.15.2.4
             try:
                 port.reset()
             except BlockingIOError as error:  # scsi_ioctl_block_when_processing_errors: nothing was sent
                 raise NotNow(errno.EAGAIN, "its adapter is busy with another reset") from error
+            port.report()
 
         await self.move(command, among, ABORT_S)
 
@@ -231,12 +233,11 @@ class LunPorts:
         persist = (await self.abilities()).can_persist
 
         def command(port: Port) -> bool:
-            try:
-                return ports.unregister(port, keys, kind, spare, persist=persist)
-            except OSError as error:  # its first commands may have been executed, so no other path must begin anew
-                raise OSError(errno.EIO, why(error)) if is_unexecuted(error) else error from None
+            return ports.unregister(port, keys, kind, spare, persist=persist)
 
-        return await self.move(command, [path.dev for path in self.paths()])
+        # Only the same path may begin anew, because it may have the spare key by then.
+        paths = sorted((path.dev for path in self.paths()), key=self._silent)
+        return await self.move(command, paths if all(map(self._silent, paths)) else paths[:1])
 
     async def withdraw(self, keys: Collection[int]) -> None:
         """Remove these keys from the live paths that have them. Any other key of a path stays."""
@@ -312,7 +313,7 @@ def is_unexecuted(error: BaseException) -> bool:
 
 async def _when_ready(ask: Callable[[], Awaitable[T]], own_s: float) -> T:
     """Ask again until the caller's deadline. Without a caller, wait ``own_s`` for the storage, and not for a path."""
-    if left_s():
+    if has_caller():
         return await until_ready(ask)
     try:
         return await ask()
@@ -325,7 +326,7 @@ def _most_telling(errors: Iterable[OSError]) -> OSError:
 
     def rank(error: OSError) -> tuple[bool, ...]:
         has_failed = not (passes(error) or is_down(error) or isinstance(error, TimeoutError))
-        return error.errno == errno.ENOTSUP, type(error) is NotNow, has_failed, passes(error)
+        return type(error) is NotNow, error.errno == errno.ENOTSUP, has_failed, passes(error)
 
     return max(reversed(list(errors)), key=rank, default=_no_path())
 

@@ -17,6 +17,7 @@ import contextlib
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Collection
+from functools import partial
 from pathlib import Path
 
 from enforcer.linux import atomic_file
@@ -26,7 +27,7 @@ from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Device, DevNum
 from enforcer.model.roster import Member, Role
 from enforcer.storage import dmtable, key_notes
-from enforcer.storage._commands.not_now import NotNow
+from enforcer.storage._commands.not_now import Inaccessible, NotNow, until_ready
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.multipathd import MultipathdSocket
 from enforcer.storage.paths import failed_paths, is_down
@@ -39,6 +40,7 @@ log = logging.getLogger(__name__)
 WRITING = (Role.WRITER, Role.BARRED)  # a barred node writes on until the storage refuses it
 FILE = key_notes.WITHHELD
 _KEYS = "withheld-keys"  # as that file, with the key that the path had when it failed
+_NOT_NOW_S = 1.0  # for a new path that is busy or in transition. multipathd serves no other map meanwhile
 LOADED_S = 0.5  # from the verdict on a table until the kernel has it
 
 
@@ -205,16 +207,20 @@ class MapPaths:
             if entry.deposed:
                 return DEPOSED
             unready: dict[Device, OSError] = {}
-            for path in new:
+
+            async def admit(path: Device) -> str:
                 try:
-                    reason = await self._admit(member, entry, path)
+                    return await self._admit(member, entry, path)
                 except OSError as error:
                     self._refused.add((ports.lun, path.name))
-                    if not (isinstance(error, NotNow) or is_down(error)):
-                        raise
+                    is_known_dead = is_down(error) and (ports.lun, path.name) in self.withheld
+                    if not (isinstance(error, Inaccessible) or is_known_dead):
+                        raise  # it may be active in a moment, and then get the writes that have queued
                     unready[path] = error
-                    continue
-                if reason:
+                    return ""
+
+            for path in new:
+                if reason := await until_ready(partial(admit, path), _NOT_NOW_S):
                     return f"{path.name}: {reason}"
             if unready:
                 await self._let_pass(member, entry, unready, live.union(path.dev for path in paths if path not in new))
@@ -225,19 +231,26 @@ class MapPaths:
     async def _let_pass(
         self, member: Membership, entry: Member, unready: dict[Device, OSError], older: set[DevNum]
     ) -> None:
-        """Let paths that take no command pass, and take them out again. Raises their error if that is not safe.
+        """Let dead and inaccessible paths pass, and take them out again. Raises their error if that is not safe.
 
         multipathd puts such a path into each table, so a refusal would keep the good ones out too.
         ``older``: the paths that the table need not register.
         """
         ports = member.ports
-        if unknown := [error for path, error in unready.items() if (ports.lun, path.name) not in self.withheld]:
-            # Such a path may have got a key after an eviction. It has answered, so no registration is still under way.
-            if not all(isinstance(error, NotNow) for error in unknown) or not (older or member.registered):
-                raise unknown[0]
+        # A late registration may have given such a path a key after an eviction.
+        inaccessible = any(isinstance(error, Inaccessible) for error in unready.values())
+        try:
             report = await ports.report()
-            if report.type and (report.type == Kind.WE or not await _is_still_writer(member, entry, report)):
-                raise unknown[0]
+        except OSError:
+            if inaccessible:
+                raise
+        else:
+            may_pass = report.held_by(entry.key)
+            if inaccessible:
+                has_good_path = report.type != Kind.WE and bool(older or member.registered)
+                may_pass = has_good_path and await _is_still_writer(member, entry, report)
+            if report.type and not may_pass:
+                raise next(iter(unready.values()))
         passed = {(ports.lun, path.name) for path in unready}
         self._refused -= passed
         self._note(self.withheld | passed)

@@ -297,6 +297,8 @@ class Membership:
     async def _reset(self, paths: Collection[DevNum]) -> None:
         try:
             await self.ports.reset(paths)
+        except Inaccessible:
+            raise
         except OSError as error:
             advice = "try again; if it never works, see reservation_eviction in enforcer.toml(5)"
             raise OSError(error.errno, f"the reset of the LUN has failed: {why(error)}; {advice}") from error

@@ -70,14 +70,14 @@ def test_an_answer_has_its_outcome(answer, outcome, repeatable):
     [
         ScsiAnswer(0x40),
         fixed(0xB, 0x47, 0),
-        *(ScsiAnswer(0, host=host) for host in (0x01, 0x02, 0x05, 0x08, 0x0B, 0x0E, 0x0F)),
+        *(ScsiAnswer(0, host=host) for host in (0x01, 0x02, 0x05, 0x07, 0x08, 0x0B, 0x0E, 0x0F)),
         NvmeAnswer(0x370),
         NvmeAnswer(0x371),
     ],
 )
 def test_a_command_that_may_have_been_executed_is_repeated_only_if_that_does_no_harm(answer):
     harmless, preemption = classify(answer, repeatable=True), classify(answer, repeatable=False)
-    assert harmless.at_once or harmless.outcome is Outcome.TRY_ANOTHER_PATH
+    assert harmless.at_once or harmless.outcome in (Outcome.TRY_AGAIN, Outcome.TRY_ANOTHER_PATH)
     assert preemption.outcome is Outcome.FAILED and not preemption.at_once
 
 

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
 
 import pytest
 from lab_reserving import LUN, P1, TRANSPORTS, story
@@ -134,19 +135,70 @@ async def test_an_unavailable_path_keeps_no_good_one_out_of_the_map(world, resou
 
 
 @pytest.mark.parametrize("resource", [LUN, P1])
+@pytest.mark.parametrize("state", [UNAVAILABLE, TRANSITIONING])
 @story
-async def test_an_evicted_node_gets_no_unavailable_path_whose_key_nobody_has_checked(world, resource):
+async def test_a_path_whose_registration_has_landed_after_an_eviction_stays_out(world, resource, state):
     one, two = world.node("node-1", "map"), world.node("node-2", "map")
+    show(one, ACTIVE, UNAVAILABLE)
     assert await one.mount(resource) == ""
     key = world.array.keys[one.links[0].who]
     one.pauses()
     assert await two.mount(resource) == ""
-    one.plug()
-    world.array.keys[one.links[2].who] = key  # a registration that was late
-    show(one, ACTIVE, ACTIVE, UNAVAILABLE)
-    if resource is LUN:
-        del world.array.keys[one.links[2].who]
+    world.array.keys[one.links[1].who] = key
+    show(one, ACTIVE, state)
     assert "cannot be registered" in await one.load(one.paths)
+    show(one, ACTIVE)
+    assert not any(one.writes())
+
+
+def answer_once(link, opcode, *, status=0, host=0):
+    plain = link.ioctl
+
+    def ioctl(request, header):
+        if request != 0x2285 or ctypes.string_at(header.cmdp, 1)[0] != opcode:
+            return plain(request, header)
+        link.ioctl, header.status, header.host_status = plain, status, host
+        return 0
+
+    link.ioctl = ioctl
+
+
+@pytest.mark.parametrize("opcode", [0x5E, 0x5F])
+@pytest.mark.parametrize("answer", [{"status": 0x08}, {"status": 0x28}, {"host": 0x0E}, {"host": 0x07}])
+@story
+async def test_one_passing_answer_costs_neither_the_mount_nor_its_reservation(world, opcode, answer):
+    one = world.node("node-1")
+    answer_once(one.links[0], opcode, **answer)
+    assert await mount(one) == "" and world.holders() == {"node-1": "reservation"}
+
+
+@story
+async def test_a_new_path_that_is_busy_once_gets_its_key(world):
+    one = world.node("node-1", "map")
+    assert await one.mount() == ""
+    one.plug()
+    answer_once(one.links[2], 0x5E, status=0x28)
+    assert await one.load(one.paths) == "" and one.writes() == [True] * 3
+
+
+@story
+async def test_a_release_that_meets_a_busy_answer_ends_the_reservation(world):
+    one = world.node("node-1", "map")
+    assert await one.mount() == ""
+    for link in one.links:
+        answer_once(link, 0x5F, status=0x08)
+    await one.umount()
+    assert not world.array.type and not world.array.keys
+
+
+@story
+async def test_a_reset_by_a_port_that_has_become_unavailable_is_no_proof(world):
+    one, two = world.node("node-1", "map"), world.node("node-2", "map", eviction="reset")
+    assert await one.mount() == "" and one.links[0].write("old", lies=True)
+    one.pauses()
+    show(two, ACTIVE, UNAVAILABLE)
+    world.array.first["reset"] = lambda: show(two, UNAVAILABLE, ACTIVE)
+    assert await mount(two) == "" and not world.array.inside
 
 
 @story
@@ -155,11 +207,7 @@ async def test_a_path_whose_registration_has_met_a_transition_is_offered_again(w
     assert await one.mount() == ""
     one.plug()
     world.array.first["register"] = lambda: show(one, TRANSITIONING)
-    loading = asyncio.ensure_future(one.load(one.paths))
-    while not loading.done():
-        await asyncio.sleep(0.01)
-        pass_s(1)
-    assert "in transition" in await loading
+    assert "in transition" in await one.load(one.paths)
     show(one, ACTIVE)
     await one.round()
     assert one.writes() == [True] * 3
