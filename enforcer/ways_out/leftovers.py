@@ -92,6 +92,8 @@ class Leftovers:
             yield f"{name} stays cut off from its storage; end its uses, then run enforcer on or reboot this node"
         for file in sorted((self._run_dir / "read-only").glob("[0-9]*")):
             yield f"{file.name} stays read-only for a pod; after that use: blockdev --setrw /dev/block/{file.name}"
+        for file in sorted((self._run_dir / "replicas").glob("[0-9]*")):
+            yield f"{file.name} stays read-only for a reader; after that use: blockdev --setrw /dev/block/{file.name}"
 
     def _give_up(self, look: SharedLook, keys: LunKeys, *, only_look: bool) -> LeftKeys | None:
         try:
@@ -128,8 +130,8 @@ def _may_hold_back(report: Report, own: Collection[int], note: KeyNote | None) -
     Whoever evicts takes the reservation. So while the noted key holds it alone, the note is complete. Under WEAR,
     another node may have evicted somebody since, and have left in trust of our key.
     """
-    if bare_holder(report) in own:  # the node had given it up, unless it is kept
-        return is_kept(report.holder) or bool(note and note.evicted)
+    if bare_holder(report) in own:  # the node had given it up, unless it is kept, or others had joined it
+        return report.type == Kind.WEAR or is_kept(report.holder) or bool(note and note.evicted)
     if not any(map(report.held_by, own)):
         return False
     if note is None or note.evicted or report.type == Kind.WEAR:

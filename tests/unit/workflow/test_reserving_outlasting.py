@@ -127,6 +127,7 @@ async def test_a_node_that_leaves_does_not_end_what_holds_an_evicted_one_back_al
     await one.umount(P1)
     await one.round()
     assert left(world) == (WEAR, {}) and three.writes() == [False]
+    assert await by_detach(one) and three.writes() == [False]
 
 
 @story
@@ -144,6 +145,9 @@ async def test_a_takeover_shuts_the_old_holder_out_until_it_has_left(world):
 @story
 async def test_what_an_older_version_has_left_is_ended(world, way, kind):
     world.array.leave_behind(new_key("one"), kind)
+    if way is by_detach and kind == WEAR:  # without the store, nothing tells whether it holds an evicted node back
+        assert "reservation clear" in str(await way(world.node("one")))
+        way = by_clear
     assert not await way(world.node("one"))
     assert left(world) == NOTHING
 

@@ -207,6 +207,14 @@ async def test_a_withheld_path_comes_back_only_when_the_keys_have_gone(world):
     assert await asyncio.to_thread(way_out) == [] and added == ["add path sdb"]
 
 
+def test_a_way_out_names_the_flag_of_a_mounted_replica(world):
+    one = world.node("node-1")
+    (one.run_dir / "replicas").mkdir()
+    (one.run_dir / "replicas/8:0").touch()
+    (said,) = leftovers(one).give_back_devices([])
+    assert said.endswith("blockdev --setrw /dev/block/8:0")
+
+
 # -- by the daemon ---------------------------------------------------------------------------------------------------
 
 
