@@ -22,6 +22,8 @@ from enforcer.workflow.reservations.joining import DEPOSED, End, Goal
 from enforcer.workflow.reservations.lease_reservations import Reservations, shows
 from enforcer.workflow.reservations.lun_ports import why
 
+_SEPARATE = "the storage keeps separate reservations for the two nodes"
+
 
 @dataclass(frozen=True, slots=True)
 class Access:
@@ -93,7 +95,7 @@ class Fence:
         if not any(each.deposed for each in members) and not any(h.lease.mode is Mode.CW for h in roster.leases):
             return ""
         if self._has_missed(lun, node):
-            return "the storage keeps separate reservations for the two nodes"
+            return _SEPARATE
         try:
             report = await self._reservations.member(lun).ports.report()
         except OSError as error:
@@ -111,7 +113,8 @@ class Fence:
     async def _objection(self, lun: str, node: str) -> str:
         """Say why an eviction would be refused at once, or "". It changes nothing."""
         member = self._reservations.member(lun)
-        victims = frozenset(_victims(await member.read(), node))
+        if not (victims := frozenset(_victims(await member.read(), node))):
+            return _SEPARATE  # no eviction could close that LUN
         kind, nvme = member.ports.kind(shared=True), member.ports.nvme
         return await member.objection(Goal(member.newcomer(), kind, victims=victims, force=True, nvme=nvme))
 

@@ -142,6 +142,17 @@ async def test_a_node_that_only_reads_has_nothing_to_lose(world):
 
 
 @story
+async def test_a_fencing_that_a_separate_gateway_is_sure_to_fail_evicts_from_no_lun(world):
+    one, two = world.node("node-1"), world.node("node-2")
+    assert await one.mount() == ""
+    world.hold(two.me, ResourceId("wwn-b"), Guarantee.NONE, Mode.CW)
+    two.luns.missed.pairs.add(("wwn-b", "node-1"))
+    with pytest.raises(EnforcerError, match="wwn-b: the storage keeps separate reservations"):
+        await agent(two).evict(ONE)
+    assert all(one.writes())
+
+
+@story
 async def test_a_fencing_that_cannot_be_done_says_why(world):
     one, plain = world.node("node-1"), world.node("node-2", named="")
     for asking, error in (
