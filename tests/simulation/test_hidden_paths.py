@@ -2,7 +2,7 @@
 """A guest whose hypervisor has two paths behind its one disk can write by both, and promises no reservation."""
 
 import pytest
-from lab_site import TTL_S, ask, away, check, end, hold, leases, refusal, works, writable
+from lab_site import TTL_S, ask, away, check, edit_settings, end, hold, leases, refusal, restart, works, writable
 
 from tools.simulation._wirings import findings, give_second_paths, make_guest
 from tools.simulation.play import READY_S, play
@@ -45,6 +45,20 @@ def test_it_never_reserves_leaves_no_key_and_says_why_also_after_a_restart(stack
     check(story, takeover="reserve", stack=stack)
 
 
+@pytest.mark.parametrize("stack", ["disks", "partitions"])
+def test_its_first_mount_promises_a_cut_instead(stack):
+    def story(site):
+        guest = _guest(site)
+        for number, node in enumerate(site.nodes):
+            edit_settings(node, 'cut = "3s"', 'cut = "3s"\nreservation = ["wwn-*"]')
+            restart(site, number)
+        sleep(TTL_S)
+        hold(site, "mount")
+        assert (site.luns[0].array.keys, _promised(site)) == ({}, {"node-0": "cut"}) and _says_why(guest)
+
+    check(story, takeover="cut", stack=stack)
+
+
 @pytest.mark.parametrize("stack", ["disks", "multipath"])
 def test_a_guest_that_sees_all_paths_keeps_its_reservation(stack):
     def story(site):
@@ -56,6 +70,20 @@ def test_a_guest_that_sees_all_paths_keeps_its_reservation(stack):
         assert _promised(site) == {"node-0": "reservation"} and findings(site.nodes[0]) == {}
 
     check(story, takeover="reserve", stack=stack)
+
+
+def test_a_guest_that_has_lost_one_of_two_disks_keeps_its_reservation_on_a_shared_lun():
+    def story(site):
+        block = site.nodes[0].boot.kernel.block
+        make_guest(site.nodes[0])
+        second = block.add_disk(site.luns[0], "node-0,i,0x1")
+        sleep(READY_S)
+        hold(site, "mount")
+        block.remove(second)
+        sleep(TTL_S)
+        assert len(site.luns[0].array.keys) == 2 and _promised(site) == {"node-0": "reservation"}
+
+    check(story, takeover="reserve", stack="partitions")
 
 
 def test_a_node_that_is_no_guest_keeps_its_reservation_although_the_storage_lists_its_key_twice():

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from enforcer.cluster._offers import offered
 from enforcer.cluster.view import ClusterView
 from enforcer.daemon import lock
 from enforcer.daemon.backends import is_multi_attached
@@ -21,7 +22,8 @@ from enforcer.daemon.own_session import OwnSession
 from enforcer.daemon.reporting import status
 from enforcer.daemon.reporting.news import to_all
 from enforcer.kernel.tables import Tables
-from enforcer.model.lease import HOST
+from enforcer.model.guarantee import Ready
+from enforcer.model.lease import HOST, Guarantee
 from enforcer.settings import StoreKind, _terms
 from enforcer.settings.sections import Change
 from enforcer.workflow.disks.devices import Devices
@@ -95,7 +97,22 @@ def wire(
     tell = to_all(promises.tell, binding.hear, news.hear, LeaseRecords(notice).hear, writers.hear)
     paths = PathChecks(devices, disks, notice, killed=lock.killed(base.run_dir))
     checks = GrantChecks(peer_uses, RememberedCluster(store, me, change), uses, base.store_state, hear_refusal)
-    leases = Leases(client, devices, uses, disks, reservations, tell, paths=paths, binding=binding, checks=checks)
+
+    def fences_itself() -> bool:
+        return offered(base.run_dir, Ready("")).guarantee is not Guarantee.NONE
+
+    leases = Leases(
+        client,
+        devices,
+        uses,
+        disks,
+        reservations,
+        tell,
+        paths=paths,
+        binding=binding,
+        checks=checks,
+        fences_itself=fences_itself,
+    )
     deadlines = base.settings.store.deadlines()
     comparison = Comparison(reservations, devices, store, base.reserved, deadlines, notice)
     watch = Watch(

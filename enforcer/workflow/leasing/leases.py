@@ -69,6 +69,7 @@ class Leases:
         paths: PathChecks | None = None,
         binding: Binding | None = None,
         checks: GrantChecks | None = None,
+        fences_itself: Callable[[], bool] = lambda: False,
     ) -> None:
         self._client, self._store, self._devices, self._uses = client, client.store, devices, uses
         self._ledger = ledger = Ledger(client.store, devices, reservations, Turns(lambda: boot_ns()), tell)
@@ -103,6 +104,7 @@ class Leases:
             binding=binding,
             checks=checks,
             scans=self._scans,
+            fences_itself=fences_itself,
         )
 
     @property

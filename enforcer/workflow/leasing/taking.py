@@ -8,7 +8,7 @@ that returns a refusal ends the way.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from enforcer.model import lifecycle, request_clock
@@ -64,7 +64,9 @@ class Taking:
         binding: Binding | None = None,
         checks: GrantChecks | None = None,
         scans: Scans | None = None,
+        fences_itself: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._fences_itself = fences_itself
         self._scans = scans
         self._checks = checks
         self._binding = binding
@@ -85,6 +87,23 @@ class Taking:
 
     async def take(self, need: Need, budget_s: float) -> Granted | Denied:
         """Take all that ``need`` touches, or nothing, within ``budget_s`` seconds."""
+        asked_ns, is_new = self._now_ns(), not any(resource in self._held for resource in need.resources)
+        outcome = await self._take(need, budget_s)
+        if not is_new or need.request is None or need.in_use or not self._should_promise_anew(outcome):
+            return outcome
+        self.permit_over(need.request)
+        for resource in sorted(need.resources, key=lambda each: is_pool(each.lun)):
+            with contextlib.suppress(EnforcerError, OSError):  # then the use goes on under that lease
+                await self._releases.try_release(resource)
+        return await self._take(need, budget_s - (self._now_ns() - asked_ns) / 1e9)
+
+    def _should_promise_anew(self, outcome: Granted | Denied) -> bool:
+        """Tell whether the join has found that a LUN cannot be reserved. Only a new lease can promise a cut instead."""
+        leases = outcome.leases if isinstance(outcome, Granted) else ()
+        reserved = (self._held.get(lease.resource) for lease in leases if lease.guarantee is Guarantee.RESERVATION)
+        return any(held and held.lease.guarantee is Guarantee.NONE for held in reserved) and self._fences_itself()
+
+    async def _take(self, need: Need, budget_s: float) -> Granted | Denied:
         wanted = need.resources
         asked_ns = self._now_ns()
         if not need.in_use and (denied := self._sharing.of_readers(need.device, need.want, itself=True)):

@@ -37,6 +37,7 @@ class HiddenPaths:
     def __init__(self, ports: LunPorts, run_dir: Path) -> None:
         self._ports = ports
         self._note = run_dir / _NOTES / quote(ports.lun, safe="")
+        self._most_paths = 0  # since this daemon has registered the key; 0 if it has not
         self.found = False
         with contextlib.suppress(OSError):
             self.found = self._note.exists()
@@ -51,10 +52,12 @@ class HiddenPaths:
 
         An older key of a guest that has several disks for the LUN proves nothing: one of them may have been removed.
         """
-        listed = report.listed.count(key)
-        if self.found or listed < 2 or not (new or (report.type != Kind.WERO and not self._ports.maps())):
+        paths = len(self._ports.paths())
+        self._most_paths = paths if new else self._most_paths and max(self._most_paths, paths)
+        had_one_disk = report.type == Kind.WE or self._most_paths == 1
+        if self.found or not (new or (had_one_disk and report.type != Kind.WERO and not self._ports.maps())):
             return self.found
-        if listed > len(self._ports.paths()) and self.possible:
+        if report.listed.count(key) > max(paths, 1) and self.possible:
             self.found = True
             with contextlib.suppress(OSError):  # the next daemon finds it again, at its first registration
                 self._note.parent.mkdir(exist_ok=True)
