@@ -14,7 +14,7 @@ from functools import cached_property, partial
 from pathlib import Path
 
 from enforcer.lost.removals import read_removals
-from enforcer.model._outlasting import all_keys, bare_holder, outlasts
+from enforcer.model._outlasting import all_keys, holds, outlasts
 from enforcer.model.left_keys import LeftKeys, left_keys
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Device
@@ -130,9 +130,7 @@ def _may_hold_back(report: Report, own: Collection[int], note: KeyNote | None) -
     Whoever evicts takes the reservation. So while the noted key holds it alone, the note is complete. Under WEAR,
     another node may have evicted somebody since, and have left in trust of our key.
     """
-    if bare_holder(report) in own:  # the node had given it up, unless it is kept, or others had joined it
-        return report.type == Kind.WEAR or is_kept(report.holder) or bool(note and note.evicted)
-    if not any(map(report.held_by, own)):
+    if not any(holds(report, key) for key in own):
         return False
     if note is None or note.evicted or report.type == Kind.WEAR:
         return True

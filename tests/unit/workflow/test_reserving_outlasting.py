@@ -145,7 +145,7 @@ async def test_a_takeover_shuts_the_old_holder_out_until_it_has_left(world):
 @story
 async def test_what_an_older_version_has_left_is_ended(world, way, kind):
     world.array.leave_behind(new_key("one"), kind)
-    if way is by_detach and kind == WEAR:  # without the store, nothing tells whether it holds an evicted node back
+    if way is by_detach:  # without the store, nothing tells whether it holds an evicted node back
         assert "reservation clear" in str(await way(world.node("one")))
         way = by_clear
     assert not await way(world.node("one"))
@@ -158,7 +158,7 @@ async def test_no_way_reports_success_while_the_reservation_stays(world, way):
     world.array.leave_behind(new_key("one"), WE)
     world.array.ignored.add("release")
     said = await way(node := world.node("one"))
-    assert said and "evicted" not in str(said) and "does not answer" not in str(said)
+    assert said and (way is by_detach or "evicted" not in str(said)) and "does not answer" not in str(said)
     assert way is by_clear or node.luns.keys.luns == {LUN.lun}
 
 
