@@ -11,7 +11,7 @@ from tools.simulation import disks, messages
 from tools.simulation.play import READY_S
 from tools.simulation.scheduler import sleep, until, world
 from tools.simulation.steps import Step
-from tools.simulation.storage import STRANGER
+from tools.simulation.storage import MIRRORS, STRANGER
 from tools.simulation.uses import Use
 
 SECOND = "node-0,i,0x1"
@@ -73,7 +73,7 @@ def test_another_programs_reservation_refuses_only_the_node_that_it_shuts_out(ki
     check(story)
 
 
-@pytest.mark.parametrize("stack", ["disks", "partitions", "volumes"])
+@pytest.mark.parametrize("stack", ["disks", "partitions", "volumes", "btrfs", "md"])
 @pytest.mark.parametrize("state", [STANDBY, UNAVAILABLE, TRANSITIONING])
 def test_without_a_map_one_active_path_is_enough(stack, state):
     def story(site):
@@ -81,7 +81,8 @@ def test_without_a_map_one_active_path_is_enough(stack, state):
         site.nodes[0].boot.kernel.block.add_disk(site.luns[0], SECOND)
         sleep(READY_S)
         began_s = world.now
-        assert works(site, "mount") and world.now - began_s < 3
+        assert works(site, "mount")
+        assert world.now - began_s < (10 if stack in MIRRORS else 3)  # a search for members waits for slow disks
 
     check(story, stack=stack)
 

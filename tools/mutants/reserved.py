@@ -177,7 +177,7 @@ MUTANTS = (
         "hidden-paths-unseen",
         "A guest reserves nothing if the storage lists its key more often than it has paths.",
         "enforcer/workflow/reservations/_hidden_paths.py",
-        "        if listed > len(self._ports.paths()) and self.possible:\n",
+        "        if report.listed.count(key) > max(paths, 1) and self.possible:\n",
         "        if False:\n",
         "tests/simulation/test_runs.py::test_no_judge_complains_about_a_story[hidden-paths]",
     ),
