@@ -32,8 +32,16 @@ from lab_reserved import (
 from tools.lab import pace
 from tools.lab.ends import GATE_DOWN
 from tools.lab.san.fabric import PASSIVE, Access
+from tools.lab.story import NotAsTold, RefusedOrLate
 
 TRANSITION_S = 5
+
+
+def succeeds(san, running):
+    if running.wait(60) != 0:
+        reasons = [record["reason"] for record in san.records(running.node) if record.get("effect") == "refuse"]
+        late = reasons and reasons[-1].startswith("no answer within")
+        raise (RefusedOrLate if late else NotAsTold)(f"{running.node.name}: {running.output()}; refusals: {reasons}")
 
 
 def during_a_switch(san, node, command, to, other):
@@ -41,7 +49,7 @@ def during_a_switch(san, node, command, to, other):
     with san.array.switching(to, other):
         running = node.spawn(command)
         time.sleep(TRANSITION_S)
-    assert running.wait(60) == 0, (running.output(), san.records(node)[-2:])
+    succeeds(san, running)
 
 
 @pytest.mark.parametrize("key", ["had a key", "never had a key"])
@@ -116,7 +124,7 @@ def test_a_mount_waits_for_a_transition_that_begins_during_its_verdict_and_is_re
     with san.array.switching(2, Access.STANDBY):
         go_on(two)
         time.sleep(TRANSITION_S)
-    assert mount.wait(60) == 0, san.records(two)[-2:]
+    succeeds(san, mount)
     assert guarantees(san, san.lun) == ["reservation"], unreserved(san, two)
     assert san.reserved(two, san.lun).type == "WERO"
     goes_on(san, writer(two, f"{stack.place}/busy"))
