@@ -76,8 +76,8 @@ class Fence:
             for lun in luns:  # the loser must not take the winner's other LUNs with it
                 if any(each.deposed and each.boot == boot_of(me) for each in rosters.get(lun, ())):
                     raise _unproven(node, lun, DEPOSED)
-            for lun in luns:  # the node must not lose one LUN to a fencing that is sure to fail at another
-                if self._has_missed(lun, node) and (trouble := await self._objection(lun, node)):
+            for lun in list(luns)[1:]:  # the node must not lose one LUN to a fencing that is sure to fail at another
+                if trouble := await self._objection(lun, node):
                     raise _unproven(node, lun, trouble)
             for lun in luns:
                 if trouble := await self._evict(lun, node):
@@ -114,7 +114,7 @@ class Fence:
         """Say why an eviction would be refused at once, or "". It changes nothing."""
         member = self._reservations.member(lun)
         if not (victims := frozenset(_victims(await member.read(), node))):
-            return _SEPARATE  # no eviction could close that LUN
+            return _SEPARATE if self._has_missed(lun, node) else ""  # no eviction could close that LUN
         kind, nvme = member.ports.kind(shared=True), member.ports.nvme
         return await member.objection(Goal(member.newcomer(), kind, victims=victims, force=True, nvme=nvme))
 
@@ -123,7 +123,7 @@ class Fence:
         reservations = self._reservations
         roster = await reservations.member(lun).read()
         if not (victims := _victims(roster, node)):
-            return ""  # it has left meanwhile, or the last look tells what is wrong
+            return _SEPARATE if self._has_missed(lun, node) else ""  # else it has left, or the last look will tell
         if denied := await reservations.look([ResourceId(lun)]):
             return denied.reason
         if trouble := reservations.trouble.get(lun, "[lost] reservation does not name it on this node"):

@@ -153,6 +153,16 @@ async def test_a_fencing_that_a_separate_gateway_is_sure_to_fail_evicts_from_no_
 
 
 @story
+async def test_a_fencing_that_an_unreserved_use_is_sure_to_fail_evicts_from_no_lun(world):
+    one, two = world.node("node-1"), world.node("node-2")
+    assert await one.mount() == ""
+    world.hold(one.me, ResourceId("wwn-b"), Guarantee.NONE)
+    with pytest.raises(EnforcerError, match="not evicted from wwn-b"):
+        await agent(two).evict(ONE)
+    assert all(one.writes())
+
+
+@story
 async def test_a_fencing_that_cannot_be_done_says_why(world):
     one, plain = world.node("node-1"), world.node("node-2", named="")
     for asking, error in (
