@@ -5,6 +5,7 @@ import pytest
 from lab_site import TTL_S, ask, away, check, edit_settings, end, hold, leases, refusal, restart, works, writable
 
 from tools.simulation._wirings import findings, give_second_paths, make_guest
+from tools.simulation.messages import HIDDEN_PATHS
 from tools.simulation.play import READY_S, play
 from tools.simulation.scheduler import sleep, until
 from tools.simulation.steps import Step
@@ -82,6 +83,20 @@ def test_a_guest_that_has_lost_one_of_two_disks_keeps_its_reservation_on_a_share
         block.remove(second)
         sleep(TTL_S)
         assert len(site.luns[0].array.keys) == 2 and _promised(site) == {"node-0": "reservation"}
+
+    check(story, takeover="reserve", stack="partitions")
+
+
+def test_a_path_that_the_hypervisor_gains_after_a_restart_is_noticed_on_a_shared_lun():
+    def story(site):
+        guest, array = site.nodes[0], site.luns[0].array
+        make_guest(guest)
+        hold(site, "mount")
+        play(site, [Step("restart")])
+        sleep(READY_S)
+        array.keys["a new path of the hypervisor"] = next(iter(array.keys.values()))
+        guest.conditions.note(HIDDEN_PATHS)
+        assert until(lambda: _promised(site) == {"node-0": "none"}, TTL_S) and _says_why(guest)
 
     check(story, takeover="reserve", stack="partitions")
 

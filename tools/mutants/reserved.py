@@ -177,8 +177,8 @@ MUTANTS = (
         "hidden-paths-unseen",
         "A guest reserves nothing if the storage lists its key more often than it has paths.",
         "enforcer/workflow/reservations/_hidden_paths.py",
-        "        if report.listed.count(key) > max(paths, 1) and self.possible:\n",
-        "        if False:\n",
+        "        if self.found or report.listed.count(key) <= max(paths, 1):\n",
+        "        if True:\n",
         "tests/simulation/test_runs.py::test_no_judge_complains_about_a_story[hidden-paths]",
     ),
 )

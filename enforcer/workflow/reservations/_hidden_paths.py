@@ -21,6 +21,7 @@ from enforcer.workflow.reservations.lun_ports import LunPorts
 
 HIDDEN_PATHS = "the hypervisor has more paths to it than this node sees, so a reservation could refuse its own writes"
 _NOTES = "hidden-paths"  # a folder of the run directory, with an empty file for each LUN
+_SEVERAL = "several-paths"  # the same for each LUN on which the guest has registered its key by several disks
 
 
 def noted_luns(run_dir: Path) -> list[str]:
@@ -37,7 +38,7 @@ class HiddenPaths:
     def __init__(self, ports: LunPorts, run_dir: Path) -> None:
         self._ports = ports
         self._note = run_dir / _NOTES / quote(ports.lun, safe="")
-        self._most_paths = 0  # since this daemon has registered the key; 0 if it has not
+        self._several = run_dir / _SEVERAL / self._note.name
         self.found = False
         with contextlib.suppress(OSError):
             self.found = self._note.exists()
@@ -53,11 +54,14 @@ class HiddenPaths:
         An older key of a guest that has several disks for the LUN proves nothing: one of them may have been removed.
         """
         paths = len(self._ports.paths())
-        self._most_paths = paths if new else self._most_paths and max(self._most_paths, paths)
-        had_one_disk = report.type == Kind.WE or self._most_paths == 1
-        if self.found or not (new or (had_one_disk and report.type != Kind.WERO and not self._ports.maps())):
+        if new:
+            with contextlib.suppress(OSError):
+                self._several.parent.mkdir(exist_ok=True)
+                self._several.touch() if paths > 1 else self._several.unlink()
+        if self.found or report.listed.count(key) <= max(paths, 1):
             return self.found
-        if report.listed.count(key) > max(paths, 1) and self.possible:
+        has_one_disk = report.type != Kind.WERO and not self._ports.maps()
+        if (new or (has_one_disk and not self._several.exists())) and self.possible:
             self.found = True
             with contextlib.suppress(OSError):  # the next daemon finds it again, at its first registration
                 self._note.parent.mkdir(exist_ok=True)
