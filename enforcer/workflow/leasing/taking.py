@@ -43,6 +43,7 @@ from enforcer.workflow.reservations import pool_evictions
 
 PERMIT_NS = 10_000_000_000  # how long a permitted caller may take to reach its device before the permit is forgotten
 MOST_POOLS = 8  # among the facts of one lease, of which a store keeps 16
+_RETAKE_S = 5.0  # of a caller's time, to give a lease back and take it again
 _CHANGED = Denied(Standing.UNKNOWN, "its lease or its reservation has changed meanwhile", remedy="try again")
 
 
@@ -91,9 +92,11 @@ class Taking:
         outcome = await self._take(need, budget_s)
         if not is_new or need.request is None or need.in_use or not self._should_promise_anew(outcome):
             return outcome
+        if budget_s < 3 * (self._now_ns() - asked_ns) / 1e9 + _RETAKE_S:
+            return outcome  # a use without a promise is better than a refusal
         self.permit_over(need.request)
         for resource in sorted(need.resources, key=lambda each: is_pool(each.lun)):
-            with contextlib.suppress(EnforcerError, OSError):  # then the use goes on under that lease
+            with contextlib.suppress(EnforcerError, OSError):  # the second try finds out what is left of the lease
                 await self._releases.try_release(resource)
         return await self._take(need, budget_s - (self._now_ns() - asked_ns) / 1e9)
 
