@@ -41,6 +41,7 @@ class Meaning(NamedTuple):
     outcome: Outcome
     says: str = ""
     at_once: bool = False  # the cause has passed with this answer, so a few immediate tries come before the outcome
+    in_transition: bool = False
     link_down: bool = False  # the path does not reach the LUN, so its registration may be gone when it returns
 
 
@@ -64,7 +65,7 @@ _ANA_STATES = {0x301: "has lost the namespace", 0x302: "is inaccessible"}
 _ANA_TRANSITION = 0x303
 _PATH_ERROR = 0x3  # a type of status codes
 
-_TRANSITION = Meaning(Outcome.TRY_AGAIN, "its port is in transition between two controllers")
+_TRANSITION = Meaning(Outcome.TRY_AGAIN, "its port is in transition between two controllers", in_transition=True)
 _NOT_READY_YET = Meaning(Outcome.TRY_AGAIN, "the storage is not ready")
 
 

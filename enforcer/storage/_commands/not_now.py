@@ -15,7 +15,7 @@ _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.1, 0.5
 
 
 class NotNow(OSError):
-    """The storage is busy, or changes its controller. The command may be repeated."""
+    """The storage is busy (EAGAIN), or changes its controller (EINPROGRESS). The command may be repeated."""
 
     def __str__(self) -> str:
         return str(self.strerror)

@@ -105,7 +105,8 @@ def _settled(send: Callable[[], tuple[ScsiAnswer | NvmeAnswer, bytes]], *, repea
         case Outcome.UNSUPPORTED:
             raise Unsupported(errno.ENOTSUP, meaning.says)
         case Outcome.TRY_AGAIN:
-            raise NoPath("it", queues=True) if meaning.link_down else NotNow(errno.EAGAIN, meaning.says)
+            number = errno.EINPROGRESS if meaning.in_transition else errno.EAGAIN
+            raise NoPath("it", queues=True) if meaning.link_down else NotNow(number, meaning.says)
         case Outcome.TRY_ANOTHER_PATH:
             raise NoPath("it", queues=False) if meaning.link_down else Inaccessible(errno.EAGAIN, meaning.says)
         case Outcome.FAILED:

@@ -212,7 +212,11 @@ class LunPorts:
                 port.reset()
             except BlockingIOError as error:  # scsi_ioctl_block_when_processing_errors: nothing was sent
                 raise NotNow(errno.EAGAIN, "its adapter is busy with another reset") from error
-            port.report()
+            try:
+                port.report()
+            except OSError as error:  # storage may well be busy after each reset, which is no reason for another
+                if isinstance(error, Inaccessible) or error.errno == errno.EINPROGRESS:
+                    raise
 
         await self.move(command, among, ABORT_S)
 

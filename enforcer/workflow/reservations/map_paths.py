@@ -61,7 +61,7 @@ class MapPaths:
         self._disks, self._multipathd, self._file, self._used = disks, multipathd, run_dir / FILE, used
         self.withheld = key_notes.withheld_paths(run_dir)
         self.loads = TableLoads(disks)
-        self._refused: set[tuple[str, str]] = set()  # as ``withheld``, but they may have a key that nobody has checked
+        self._refused: set[tuple[str, str]] = set()  # offered like the withheld ones: a table with them may be refused
         self._soon: set[asyncio.Task[None]] = set()
         self._keys: dict[tuple[str, str], int] = {}
         with contextlib.suppress(OSError, ValueError):
@@ -207,12 +207,13 @@ class MapPaths:
             if entry.deposed:
                 return DEPOSED
             unready: dict[Device, OSError] = {}
+            self._refused |= self.withheld & {(ports.lun, path.name) for path in new}  # until the map has them
 
             async def admit(path: Device) -> str:
                 try:
                     return await self._admit(member, entry, path)
                 except OSError as error:
-                    self._refused.add((ports.lun, path.name))
+                    self._refused |= {(ports.lun, each.name) for each in new}  # multipathd gives all of them up
                     is_known_dead = is_down(error) and (ports.lun, path.name) in self.withheld
                     if not (isinstance(error, Inaccessible) or is_known_dead):
                         raise  # it may be active in a moment, and then get the writes that have queued
@@ -237,20 +238,21 @@ class MapPaths:
         ``older``: the paths that the table need not register.
         """
         ports = member.ports
-        # A late registration may have given such a path a key after an eviction.
-        inaccessible = any(isinstance(error, Inaccessible) for error in unready.values())
-        try:
-            report = await ports.report()
-        except OSError:
-            if inaccessible:
-                raise
-        else:
-            may_pass = report.held_by(entry.key)
-            if inaccessible:
+        # A late registration may have given such a path a key after an eviction, unless it had its key before.
+        if doubtful := [
+            error for path, error in unready.items() if self._keys.get((ports.lun, path.name)) != entry.key
+        ]:
+            try:
+                report = await ports.report()
+            except OSError:
+                may_pass = all(map(is_down, doubtful)) and (await member.read()).member(member.me) == entry
+            else:
                 has_good_path = report.type != Kind.WE and bool(older or member.registered)
-                may_pass = has_good_path and await _is_still_writer(member, entry, report)
-            if report.type and not may_pass:
-                raise next(iter(unready.values()))
+                may_pass = not report.type or (
+                    (has_good_path or all(map(is_down, doubtful))) and await _is_still_writer(member, entry, report)
+                )
+            if not may_pass:
+                raise doubtful[0]
         passed = {(ports.lun, path.name) for path in unready}
         self._refused -= passed
         self._note(self.withheld | passed)

@@ -135,7 +135,7 @@ async def test_an_unavailable_path_keeps_no_good_one_out_of_the_map(world, resou
 
 
 @pytest.mark.parametrize("resource", [LUN, P1])
-@pytest.mark.parametrize("state", [UNAVAILABLE, TRANSITIONING])
+@pytest.mark.parametrize("state", [UNAVAILABLE, TRANSITIONING, "down", "all down"])
 @story
 async def test_a_path_whose_registration_has_landed_after_an_eviction_stays_out(world, resource, state):
     one, two = world.node("node-1", "map"), world.node("node-2", "map")
@@ -145,10 +145,33 @@ async def test_a_path_whose_registration_has_landed_after_an_eviction_stays_out(
     one.pauses()
     assert await two.mount(resource) == ""
     world.array.keys[one.links[1].who] = key
-    show(one, ACTIVE, state)
+    show(one, ACTIVE, ACTIVE if "down" in state else state)
+    one.links[0].down, one.links[1].down = state == "all down", "down" in state
     assert "cannot be registered" in await one.load(one.paths)
+    one.links[0].down = one.links[1].down = False
     show(one, ACTIVE)
     assert not any(one.writes())
+
+
+@story
+async def test_a_good_path_is_offered_again_after_another_has_had_their_table_refused(world):
+    one = world.node("node-1", "map", paths=3)
+    show(one, ACTIVE, UNAVAILABLE, UNAVAILABLE)
+    assert await one.mount() == ""
+    show(one, UNAVAILABLE, ACTIVE, TRANSITIONING)
+    assert "in transition" in await one.load(one.paths)
+    show(one, UNAVAILABLE, ACTIVE, UNAVAILABLE)
+    await one.round()
+    assert any(one.writes())
+
+
+@story
+async def test_storage_that_is_busy_after_each_reset_gets_only_one(world):
+    one, two = world.node("node-1"), world.node("node-2", eviction="reset")
+    assert await one.mount() == ""
+    one.pauses()
+    world.array.first["reset"] = lambda: answer_once(two.links[0], 0x5E, status=0x08)
+    assert await mount(two) == "" and world.array.changes().count("reset") == 1
 
 
 def answer_once(link, opcode, *, status=0, host=0):
