@@ -162,6 +162,7 @@ async def test_a_guest_evicts_a_lone_holder_but_not_while_its_own_command_is_pen
     stalls(holder)
     busy = taker.disks.root / "sys/block/sda/device/device_busy"
     busy.write_text("1\n")
+    pass_s(0)
     mount = asyncio.create_task(taker.mount(resource))
     await until(lambda: taker.reservations.member(LUN.lun)._tried)
     pass_s(ABORT_S / 2)
