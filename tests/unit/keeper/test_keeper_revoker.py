@@ -55,6 +55,7 @@ def test_the_look_at_it_holds_up_no_renewal(tmp_path: Path, monkeypatch: pytest.
     places = "".join(f"{key} = '{tmp_path / key}'\n" for key in ("run_dir", "state_dir", "log_dir", "bpffs"))
     keeper = duties.Keeper(settings.parse(f"[node]\nname = 'node-1'\n[paths]\n{places}"))
     asyncio.run(side_by_side())
+    wait_for(lambda: in_time)  # nothing joins that thread
     assert in_time == [True]
 
 

@@ -44,7 +44,7 @@ from tools.lab.san import target
 plain = target._set
 brand = {"vendor_id": "ACME", "product_id": "Vault", "company_id": "0x123456"}
 target._set = lambda place, **values: plain(place, **values, **(brand if place.name == "wwn" else {}))
-target.create("renamed", 2, "iscsi", 2 << 20, 2048)
+target.create("renamed", 2, "iscsi", 2 << 20, 2048, [0, 0])
 result = target.attach("renamed", 2, "iscsi", 1, 1)
 """
 EVIDENCE = """

@@ -43,7 +43,7 @@ def fence(node, action, victim):
 
 def test_a_trial_tells_what_the_array_can_do_and_leaves_nothing_behind(reserved):
     san, one, mark = reserved, reserved.nodes[0], reserved.array.mark()
-    assert enforcer(san, one, f"reservation test {san.initiators[one].device(san.lun)}").out.endswith('"]\n')
+    assert "name it already" in enforcer(san, one, f"reservation test {san.initiators[one].device(san.lun)}").out
     # LIO refuses only commands that carry data.
     for volume, kind, lacks in ((san.lun, "WERO", ["refusal"]), (san.namespace, "WE", ["persistence"])):
         told, failed = tried(san, one, volume)
