@@ -12,7 +12,6 @@ COMMAND_MS: Final = sending.COMMAND_MS
 TRIES: Final = 3
 TASK_ABORTED = 0x40
 NO_SCSI = sending.NOT_PASSED_ON
-SgIo = sending.SgIo
 
 
 def data_in(disk: OpenDisk, cdb: bytes, length: int, timeout_ms: int) -> tuple[int, int, bytes]:

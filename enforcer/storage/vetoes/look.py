@@ -55,8 +55,8 @@ def _reservation(medium: Medium, local: Callable[[], Local], path: str, lun: str
             lambda: initiators_of(medium, local().initiators),
             path,
             lun,
-            own_key=lambda key: any(same_node(key, key_of_node(name)) for name in local().names),
-            refused=partial(refuses_flush, medium),
+            lambda key: any(same_node(key, key_of_node(name)) for name in local().names),
+            partial(refuses_flush, medium),
         )
     except (OSError, Damaged) as error:
         return None if passes(error) else ()

@@ -75,7 +75,6 @@ def marks(
     initiators: Callable[[], Set[str]],
     path: str = ANY_DEVICE,
     lun: str = ANY_DEVICE,
-    *,
     own_key: Callable[[int], bool] = lambda _: False,
     refused: Callable[[], bool] = lambda: False,
 ) -> tuple[Mark, ...]:
