@@ -15,7 +15,7 @@ MUTANTS = (
         "view-without-quorum",
         "A real cluster that has lost its quorum objects.",
         "enforcer/cluster/manager/pacemaker_rules.py",
-        "    if not picture.votes.quorate or not picture.state.with_quorum:\n",
+        "    if not _is_quorate(picture) and not _relies_on_fencing(picture):\n",
         "    if picture.votes.total == 0:\n",
         FAULT,
         (f"{FAULT}[pacemaker-no-quorum]",),

@@ -89,9 +89,11 @@ class PacemakerView:
 
     async def quorum(self) -> Quorum:
         try:
-            return Quorum.HELD if (await self._corosync.votes()).quorate else Quorum.LOST
+            if (await self._corosync.votes()).quorate:
+                return Quorum.HELD
         except StoreUnavailable:
             return Quorum.UNKNOWN
+        return Quorum.HELD if (await self.health()).quorum is Quorum.HELD else Quorum.LOST  # it may be waived
 
     async def opinion(self, use: Use) -> Opinion:
         who = await asyncio.to_thread(caller, use.tid) if use.tid else NOBODY
@@ -182,15 +184,17 @@ class PacemakerView:
         here = rules.membership(picture, me) if me is not None else rules.decide(picture, Use(None, ()))
         trouble = here or rules.unproven(picture)
         online = sum(m.online for m in state.members)
+        is_waived = rules.is_quorum_waived(picture)
+        quorum = "quorate" if votes.quorate else "no quorum needed" if is_waived else "NO QUORUM"
         parts = [
-            f"{'quorate' if votes.quorate else 'NO QUORUM'} ({votes.total} of {votes.expected} votes)",
+            f"{quorum} ({votes.total} of {votes.expected} votes)",
             f"{online} of {counted(len(state.members), 'node')} online",
             f"{counted(len(configuration.managed), 'resource')} with devices",
             *(["stonith is off"] if not state.stonith else []),
             *(["in maintenance"] if state.maintenance else []),
             *([f"guarded devices are refused: {trouble.reason}"] if trouble is not None else []),
         ]
-        return Health(Quorum.HELD if votes.quorate else Quorum.LOST, "pacemaker: " + ", ".join(parts))
+        return Health(Quorum.HELD if votes.quorate or is_waived else Quorum.LOST, "pacemaker: " + ", ".join(parts))
 
     async def _look(self, budget_s: float = 0.0) -> Look:
         """A look that begins now or later. Raises StoreUnavailable."""

@@ -75,8 +75,7 @@ def read_configuration(text: bytes) -> Configuration:
     reader = _Reader(root)
     primitives = (found for found in _primitives(resources, ()) if not reader.is_fence_device(found[0]))
     found = (reader.managed(primitive, around) for primitive, around in primitives)
-    options = [n.get("value") for n in root.iterfind("crm_config//nvpair") if n.get("name") == "startup-fencing"]
-    startup = all((value or "").lower() in ("true", "yes", "y", "on", "1") for value in options)
+    startup = all(value.lower() in ("true", "yes", "y", "on", "1") for value in reader.option("startup-fencing"))
     return Configuration(tuple(each for each in found if each.devices or each.volume_groups), startup)
 
 
@@ -102,6 +101,11 @@ class _Reader:
 
     def __init__(self, root: Element) -> None:
         self._named = {(each.tag, each.get("id")): each for each in root.iter() if each.get("id")}
+        self._options = root.findall("crm_config")
+
+    def option(self, name: str) -> set[str]:
+        """Every value that a cluster option has in any set, whichever of them counts now."""
+        return {pair.value for each in self._options for pair in self._pairs(each) if pair.name == name}
 
     def is_fence_device(self, primitive: Element) -> bool:
         """What a fence device names is the disk through which it fences, and other resources use it."""

@@ -8,6 +8,8 @@ The traps that it knows (each was seen, and each is a test):
 - Two nodes are quorate on both sides of a cut. So without stonith both must be there.
 - Without stonith, or without startup-fencing, a node that nobody has seen since the others started reads like one that
   was shut down. A lease store still has its leases; without one, all nodes must be there.
+- With ``no-quorum-policy=ignore`` each side of a cut acts, so only fencing keeps them apart. For a moment after the cut
+  the state still shows the other side online, and nobody unclean.
 - Virtual machines and containers of the cluster are listed like nodes, and offline as long as they are stopped.
 - A fencing stays "pending" if the node that asked for it is lost, until that node is back (the merging of histories in
   daemons/fenced/fenced_history.c of Pacemaker 2.1.5 and 3.0.0). Whether its target must be fenced is in the state.
@@ -47,7 +49,7 @@ def _of_new_use(picture: Picture, use: Use, found: list[resources.Met]) -> Opini
         vouches = trouble is None or (is_awaited and not is_blind and not picture.lease_store)
         return stop if vouches else replace(stop, stance=Stance.NO_OBJECTION)
     if trouble is not None:
-        is_settled = picture.votes.quorate and picture.state.with_quorum and me.online and not me.pending
+        is_settled = (_is_quorate(picture) or _relies_on_fencing(picture)) and me.online and not me.pending
         return replace(trouble, may_pass=bool(trouble.holder) or not is_settled)
     if found:
         opinion = resources.judge(picture, me, use, found)
@@ -59,7 +61,7 @@ def _of_new_use(picture: Picture, use: Use, found: list[resources.Met]) -> Opini
 
 def membership(picture: Picture, me: Member) -> Opinion | None:
     """Why this node may not act at all."""
-    if not picture.votes.quorate or not picture.state.with_quorum:
+    if not _is_quorate(picture) and not _relies_on_fencing(picture):
         votes = picture.votes
         return _objects(f"no quorum: {votes.total} of {votes.expected} votes", "corosync-quorumtool -s")
     if me.unclean:
@@ -68,7 +70,24 @@ def membership(picture: Picture, me: Member) -> Opinion | None:
         return _objects("this node has not joined the cluster yet", "crm_mon -1")
     if picture.state.leaving or me.leaving:
         return _objects("Pacemaker is shutting down on this node", "systemctl start pacemaker")
-    return None
+    return None if _is_quorate(picture) else unproven(picture)
+
+
+def is_quorum_waived(picture: Picture) -> bool:
+    """Tell whether this side may act without a quorum, because every other node was fenced or has left in order."""
+    return _relies_on_fencing(picture) and unproven(picture) is None
+
+
+def _is_quorate(picture: Picture) -> bool:
+    return picture.votes.quorate and picture.state.with_quorum
+
+
+def _relies_on_fencing(picture: Picture) -> bool:
+    """Tell whether Pacemaker knows that it has no quorum, ignores that, and fences every node that it cannot see."""
+    state = picture.state
+    voters = sum(m.online and m.id.isdigit() for m in state.members)  # a remote node has its name for an id
+    is_current = not state.with_quorum and voters <= picture.votes.total
+    return is_current and state.ignores_quorum and state.stonith and picture.configuration.startup_fencing
 
 
 def unproven(picture: Picture) -> Opinion | None:
