@@ -13,6 +13,7 @@ from enforcer.daemon.core import Base
 from enforcer.daemon.feature import Feature
 from enforcer.daemon.fencing.fence_verbs import FenceVerbs
 from enforcer.daemon.fencing.node_news import NodeNews
+from enforcer.settings import StoreKind
 from enforcer.workflow.leasing._peer_uses import PeerUses
 from enforcer.workflow.leasing.fence_agents import Agents, keeping_output
 from enforcer.workflow.leasing.fencing import Fences
@@ -32,7 +33,13 @@ async def wired(base: Base, view: ClusterView, peer_uses: PeerUses | None = None
     agents = Agents(base.settings.fencing, node, switch_off=keeping_output(Failures(base.run_dir)))
     fences = Fences(agents, store, view, notice, peer_uses=peer_uses)
     fencings = ManagerFencings(
-        view, store, node, notice, with_facts=notice, users=peer_uses.holders if peer_uses else tuple
+        view,
+        store,
+        node,
+        notice,
+        with_facts=notice,
+        users=peer_uses.holders if peer_uses else tuple,
+        shared_store=base.settings.store.kind is not StoreKind.SQLITE,
     )
     try:
         yield Fencing(

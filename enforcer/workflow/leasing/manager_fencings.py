@@ -12,6 +12,8 @@ A fencing counts only if it certainly ended the boot that holds the leases:
 A freshly started manager learns its history of fencings late. So a boot that is first seen then is compared with the
 history as it is ``SETTLE_S`` later. A boot that was compared with the whole history before stays so: whatever makes the
 manager silent for a moment, such as the loss of a node, must not hide the fencing that follows.
+
+On a shared store, a boot is known from its session on. A node may be fenced before a look has shown its first lease.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from enforcer.cluster.claims import fence_command
-from enforcer.cluster.store import LeaseStore
+from enforcer.cluster.store import LeaseStore, look
 from enforcer.cluster.view import ClusterView, Fencing, NoCluster
 from enforcer.model.errors import EnforcerError, StoreUnavailable
 from enforcer.model.lease import Denied, HeldLease, Holder
@@ -36,7 +38,7 @@ SETTLE_S = 30.0
 
 @dataclass
 class _Boot:
-    """A boot of another node that holds leases, and what is known of the fencings of its node."""
+    """A boot of another node, and what is known of the fencings of its node."""
 
     since_s: float  # monotonic clock: what was done before does not count
     fencings: int  # so many were over by then
@@ -58,12 +60,15 @@ class ManagerFencings:
         *,
         with_facts: Callable[[str, str, Mapping[str, object]], None] | None = None,
         users: Callable[[], Iterable[Holder]] = tuple,
+        shared_store: bool = False,
     ) -> None:
         """``with_facts(kind, sentence, facts)`` takes the place of ``notice`` for notes that programs read.
 
         ``users()``: the other nodes that use a disk of this one without a lease.
+        ``shared_store``: other nodes may take leases at any time, so the manager is asked before they have any.
         """
-        self._users = users
+        self._users, self._shared_store = users, shared_store
+        self._peers = set[tuple[str, str]]()  # the boots of other nodes that had a session at the last poll
         self._view, self._store, self._node, self._notice = view, store, node, notice
         self._with_facts = with_facts or (lambda kind, sentence, _: notice(kind, sentence))
         self._boots: dict[tuple[str, str], _Boot] = {}
@@ -73,7 +78,7 @@ class ManagerFencings:
     async def run(self) -> None:
         """For ever: learn of boots while they live, so that their fencing can be told later."""
         while not isinstance(self._view, NoCluster):
-            await self.look()
+            await self._guarded_look(is_poll=True)
             await asyncio.sleep(EVERY_S)
 
     async def freed(self, blocking: Iterable[HeldLease]) -> bool:
@@ -92,31 +97,43 @@ class ManagerFencings:
 
     async def look(self) -> frozenset[str]:
         """One look at nodes and fencings; the nodes about which a fencing fact was recorded. Raises nothing."""
+        return await self._guarded_look(is_poll=False)
+
+    async def _guarded_look(self, *, is_poll: bool) -> frozenset[str]:
         try:
             async with self._looking:
-                return await self._look()
+                return await self._look(is_poll=is_poll)
         except EnforcerError as error:
             log.info("fencings: %s", error)
         except Exception:
             log.exception("cannot check for fencings; retrying")
         return frozenset()
 
-    async def _look(self) -> frozenset[str]:
-        holders = {_boot_of(h): h.lease.holder for h in await self._store.leases() if h.lease.holder.node != self._node}
+    async def _look(self, *, is_poll: bool) -> frozenset[str]:
+        seen = await look(self._store)
+        if is_poll and self._shared_store:  # a use that waits has no time for a second read of the store
+            others = [each.holder for each in await seen.nodes() if each.live and each.holder.node != self._node]
+            self._peers = {(each.node, each.boot_id) for each in others}
+        holders = {_boot_of(h): h.lease.holder for h in await seen.leases() if h.lease.holder.node != self._node}
         holders |= {(each.node, each.boot_id): each for each in self._users()}
-        for gone in self._boots.keys() - holders:
+        known = dict.fromkeys(self._peers) | holders
+        for gone in self._boots.keys() - known:
             del self._boots[gone]
-        if not holders:
+        if not holders and not self._shared_store:
             return frozenset()
         told = await self._fencings()  # after the boots were read, and all of them together
         ended = []
-        for key, holder in holders.items():
-            of_node = [fencing for fencing in told if fencing.node == holder.node]
+        for key, holder in known.items():
+            of_node = [fencing for fencing in told if fencing.node == key[0]]
             old = [fencing for fencing in of_node if fencing.done or fencing.abandoned]
             boot = self._boots.get(key)
             if boot is None:
                 if len(old) == len(of_node):
                     self._boots[key] = _Boot(time.monotonic(), len(old), self._settled())
+            elif holder is None:  # a fencing that finds no lease must not free one that is taken later
+                if self._struck(boot, old):
+                    boot.since_s, boot.fencings = time.monotonic(), len(old)
+                boot.alive_since_s, boot.doubt = None, ""
             elif not boot.over and (struck := self._struck(boot, old)):
                 if all(fencing.doubt for fencing in struck):
                     boot.since_s, boot.fencings = time.monotonic(), len(old)
