@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A real Pacemaker whose nodes each run a real daemon, on the rig's gate. The cluster's agents ask that daemon."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from collections.abc import Sequence
+from typing import Any
+
+from daemon_node import SETTINGS
+from lab_node import HERE, PATIENCE_S, ROOT, Node, wait_for
+from lab_pacemaker import Lab
+
+POLICY = "/run/policy.d/10-site.toml"
+_SETTINGS = """[cluster]
+view = "pacemaker"
+power_agents = ["fence_lab"]
+[paths]
+state_dir = "/run/state"
+log_dir = "/run/log"
+policy_dirs = ["/run/policy.d"]
+"""
+
+
+class GatedLab(Lab):
+    """Its agents use their devices unasked until a daemon is started. The store is sqlite."""
+
+    def python(self, program: str = "daemon_node.py") -> list[str]:
+        return super().python(program)
+
+    def start_daemon(self, node: Node, devices: Sequence[str] = (), more_settings: str = "") -> None:
+        """Return when it answers. ``devices``: the LUNs that it sees; by default that of the first resource."""
+        node.run("sh", "-c", "mkdir -p /run/state /run/log /run/policy.d; rm -rf /run/machine /run/daemon.pid")
+        self.put(node, SETTINGS, _SETTINGS + more_settings)
+        child = node.start("env", *self.python(), "daemon", *(devices or [self.device]))
+        wait_for(
+            "a daemon", lambda: child.poll() is not None or self.sh(node, "test -s /run/daemon.pid").returncode == 0
+        )
+        assert child.poll() is None, (self.place / "stderr").read_text()[-3000:]
+
+    def end_daemon(self, node: Node, signal: str = "TERM") -> None:
+        node.run(
+            "sh", "-c", f"pid=$(cat /run/daemon.pid); kill -{signal} $pid; while [ -e /proc/$pid ]; do sleep .1; done"
+        )
+
+    def protect(self, devices: Sequence[str] = (), *, promote: bool = True) -> None:
+        """Start the daemons, generate the rules, and enforce them."""
+        for node in self.nodes:
+            self.start_daemon(node, devices)
+            self.put(node, POLICY, self.enforcer(node, "policy", "generate", check=True).stdout)
+            self.enforcer(node, "policy", "reload", check=True)
+        for node in self.nodes if promote else ():
+            self.enforcer(node, "policy", "promote", "--all", check=True)
+
+    def enforcer(self, node: Node, *words: str, check: bool = False) -> subprocess.CompletedProcess[str]:
+        program = ("env", f"PYTHONPATH={ROOT}:{HERE}", sys.executable, str(HERE / "daemon_node.py"), "command")
+        done = _finish(node.enter(*program, *words))
+        assert not (check and done.returncode), done.stdout + done.stderr
+        return done
+
+    def may_use(self, node: Node, device: str, kind: str = "mount") -> bool:
+        """Ask the daemon for a program that Pacemaker has not started. ``kind`` may be "write-open"."""
+        return _finish(node.enter("env", *self.python(), "agent", device, f"kind={kind}")).returncode == 0
+
+    def records(self, node: Node, effect: str = "refuse") -> list[dict[str, Any]]:
+        """List the records of the audit log that have this effect."""
+        lines = node.run("cat", "/run/log/audit.jsonl").splitlines()
+        return [each for each in map(json.loads, lines) if each.get("effect") == effect]
+
+    def put(self, node: Node, path: str, text: str) -> None:
+        node.run("sh", "-c", 'printf %s "$1" > "$2"', "sh", text, path)
+
+    def sh(self, node: Node, script: str) -> subprocess.CompletedProcess[str]:
+        return _finish(node.enter("sh", "-c", script))
+
+
+def _finish(command: Sequence[str]) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL, timeout=PATIENCE_S)
