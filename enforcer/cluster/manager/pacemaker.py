@@ -7,6 +7,8 @@ has been pushed about quorum is a hint for people; it can only make an answer st
 
 One start of a resource makes several requests. They share the look of the first, while corosync's votes stay the same:
 Pacemaker starts the resource nowhere else before it has stopped it here, or fenced this node.
+
+On the store sqlite, a start is also held against the disks that other nodes have published as in use.
 """
 
 from __future__ import annotations
@@ -17,7 +19,10 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 
+from enforcer.cluster.manager import _uses_elsewhere
 from enforcer.cluster.manager import pacemaker_rules as rules
+from enforcer.cluster.manager._node_uses import Attribute, Uses
+from enforcer.cluster.manager._uses_elsewhere import StillInUse
 from enforcer.cluster.manager.corosync import Corosync, Votes
 from enforcer.cluster.manager.pacemaker_caller import NOBODY, STARTS, STOPS, Caller, caller
 from enforcer.cluster.manager.pacemaker_fencing import FenceDevices, read_fence_devices
@@ -32,6 +37,7 @@ from enforcer.cluster.view import Fencing, Health, Opinion, Quorum, Site, Stance
 from enforcer.linux import distribution, run_async
 from enforcer.model import request_clock
 from enforcer.model.clock import boot_ns
+from enforcer.model.deadlines import ROUND_S
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.plural import counted
 from enforcer.model.resource import DevNum, UseKind
@@ -40,6 +46,8 @@ log = logging.getLogger(__name__)
 
 ANSWER_S = 4.0  # for one program, or longer if somebody can wait longer
 _KEPT_S = 15.0  # for so long, one look serves the further requests of the same start
+_TOLD_S = 2 * ROUND_S  # another node tells within this time that a use has ended
+_POLL_S = 0.2
 MOST_BYTES = 16 << 20
 PLACES = "/usr/sbin:/usr/bin:/sbin:/bin"
 STATE = ("crm_mon", "--one-shot", "--inactive", "--fence-history=2", "--output-as=xml")
@@ -74,6 +82,8 @@ class PacemakerView:
         self._active_groups = active_groups
         self._last: Look | None = None
         self._of_starts: dict[tuple[int, Caller], tuple[float, Look]] = {}  # by agent, with the time of the look
+        self._attribute = Attribute(PLACES)
+        self._clear: tuple[ClusterState, Uses] | None = None  # read after this look, and found to be in nobody's way
         self._locate, self._lease_store, self._group_of = locate, lease_store, group_of
         self._corosync, self._power_agents = Corosync(changed), tuple(power_agents)
         self._devices_before: FenceDevices | None = None  # when fencings were told the last time
@@ -97,7 +107,14 @@ class PacemakerView:
 
     async def opinion(self, use: Use) -> Opinion:
         who = await asyncio.to_thread(caller, use.tid) if use.tid else NOBODY
-        return replace(await self._opinion(use, who), is_for_agent=who.action in STARTS | STOPS)
+        clock = asyncio.get_running_loop().time
+        end_s, opinion = clock() + use.budget_s, await self._opinion(use, who)
+        # A start comes at once after the stop, so even a caller that waits for nothing else waits for this news.
+        told_s = min(clock() + _TOLD_S, end_s - ROUND_S)
+        while isinstance(opinion, StillInUse) and clock() < told_s:
+            await asyncio.sleep(_POLL_S)
+            opinion = await self._opinion(replace(use, budget_s=end_s - clock()), who)
+        return replace(opinion, is_for_agent=opinion.is_for_agent or who.action in STARTS | STOPS)
 
     async def _opinion(self, use: Use, who: Caller) -> Opinion:
         in_doubt = Stance.NO_OBJECTION if use.leased else Stance.OBJECTS
@@ -120,7 +137,7 @@ class PacemakerView:
         self._of_starts = {key: kept for key, kept in self._of_starts.items() if now_s - kept[0] < _KEPT_S}
         if (kept := self._of_starts.get((who.pid, who))) and kept[1][0] == await self._corosync.votes():
             opinion = await self._judge(kept[1], use, who)
-            if not opinion.objects:
+            if not opinion.objects or isinstance(opinion, StillInUse):
                 return opinion
         look = await self._look(use.budget_s)
         if who.action in STARTS:
@@ -138,6 +155,7 @@ class PacemakerView:
             self._last is None
             or opinion.stance is not Stance.NO_OBJECTION
             or who.by_hand
+            or (who.action in STARTS and (who.pid, who) not in self._of_starts)
             or (use.tool and not who.resource)
         ):
             with contextlib.suppress(StoreUnavailable):
@@ -154,7 +172,22 @@ class PacemakerView:
         active = await asyncio.to_thread(self._active_groups) if of_group else frozenset[str]()
         picture = rules.Picture(votes, state, configuration, sites.get, self._lease_store, who, active)
         members = tuple(member.name for member in state.members)
-        return replace(rules.decide(picture, use), members=members)
+        opinion = rules.decide(picture, use)
+        if not self._lease_store:
+            opinion = await self._beside_other_nodes(picture, use, opinion)
+        return replace(opinion, members=members)
+
+    async def _beside_other_nodes(self, picture: rules.Picture, use: Use, opinion: Opinion) -> Opinion:
+        """Add what the other nodes have published. A read that fails leaves the opinion as it is."""
+        if not opinion.objects and (resource := _uses_elsewhere.exclusive_start(picture, use)):
+            known = self._clear[1] if self._clear and self._clear[0] is picture.state else None
+            uses = await self._attribute.uses(ANSWER_S) if known is None else known
+            objection = _uses_elsewhere.against_start(picture, use, resource, uses)
+            self._clear = None if objection else (picture.state, uses)
+            return objection or opinion
+        if use.tid and _uses_elsewhere.needs_store(picture, use, opinion):
+            return _uses_elsewhere.with_way_by_hand(picture, use, opinion, await self._attribute.uses(ANSWER_S))
+        return opinion
 
     async def _with_group(self, use: Use, configuration: Configuration) -> Use:
         """LVM writes to the disks of a group before and after its volumes are active. Raises StoreUnavailable."""

@@ -86,7 +86,7 @@ def judge(picture: Picture, me: Member, use: Use, found: Sequence[Met]) -> Opini
         if picture.lease_store:
             return Opinion(Stance.NO_OBJECTION, f"{first.id} is in maintenance", resource=first.id)
         said = f"{first.id} is in maintenance, and there is no lease store to tell others of its use"
-        return Opinion(Stance.OBJECTS, said, 'configure [store] kind = "etcd"', resource=first.id)
+        return Opinion(Stance.OBJECTS, said, NEEDS_STORE, resource=first.id)
     if me.standby:
         return Opinion(Stance.OBJECTS, f"this node is in standby, and {first.id} is managed by the cluster")
     where = "is active here, and" if here is not None else "is managed by the cluster:"

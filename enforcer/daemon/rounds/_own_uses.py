@@ -3,6 +3,7 @@
 
 Each use that is named wrongly refuses a failover if this node dies then. So the list is narrow: it has only the top of
 each stack, and neither a reader, an idle map, a use that was cut or evicted, nor an open that lasts only a moment.
+The leases of the store sqlite keep no other node out, so there each use counts as one without a lease.
 """
 
 from __future__ import annotations
@@ -87,6 +88,8 @@ class OwnUses:
         suspects = self._used.union(uncovered or (), self._system, self._unguarded & devices.uses.all_noted())
         if self._unguarded - suspects:
             suspects |= self._unguarded & self._leases.uses.counted()
+        if devices.alone:
+            suspects |= devices.uses.all_noted() | self._leases.uses.counted()
         before = self._used_before = self._used_before if same_round else self._used
         self._used = set()
         found = set(self._inherited or ()) if uncovered is None or devices.unseen else set()
@@ -130,7 +133,7 @@ class OwnUses:
         return [r for r in named if not self._is_leased(r) and not self._deposed(r.lun)]
 
     def _is_leased(self, resource: ResourceId) -> bool:
-        held = filter(None, map(self._leases.of, resource.wholes()))
+        held = () if self._devices.alone else filter(None, map(self._leases.of, resource.wholes()))
         return any(x.lease.mode is not Mode.PR and x.lease.resource not in self._leaving for x in held)
 
     def _writes(self, device: Device) -> bool:
@@ -148,7 +151,8 @@ class OwnUses:
         """The uses of a map count by its own number. But a thin pool or a mirror of LVM writes also when it is idle."""
         above = {each.dev: each for each in self._devices.above(device.dev)}
         holders = (each for each in above.values() if above.keys().isdisjoint(each.below))
-        return any(each.name.startswith("dm-") for each in holders) and not is_internal(device)
+        maps = ("dm-", "drbd") if self._devices.alone else "dm-"  # the standby's own disk may have the same name
+        return any(each.name.startswith(maps) for each in holders) and not is_internal(device)
 
     def _is_cut(self, device: Device) -> bool:
         known, gone = self._devices.known, self._devices.classifier.gone
@@ -160,7 +164,7 @@ class OwnUses:
     def _fit(self, found: Collection[UnleasedUse]) -> None:
         """If room is short, a LUN that no other node sees is named whole, and last. No use loses its place."""
         seen = self._devices.seen()
-        if _size(found) > self._most_bytes:
+        if _size(found) > self._most_bytes and not self._devices.alone:  # sqlite knows of no other node
             found = {x if x.resource.lun in seen else x._replace(resource=ResourceId(x.resource.lun)) for x in found}
         left = self._most_bytes
         before = Resources(use.resource for use in self._told)

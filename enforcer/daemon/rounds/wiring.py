@@ -22,7 +22,7 @@ from enforcer.daemon.rounds.node_verbs import NodeVerbs
 from enforcer.daemon.rounds.reconcile import Reconciler
 from enforcer.daemon.rounds.store_rebuild import StoreRebuild
 from enforcer.model.disk_facts import FEW_USES_BYTES
-from enforcer.settings import StoreKind
+from enforcer.settings import StoreKind, ViewKind
 from enforcer.workflow.leasing._peer_uses import PeerUses
 from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.leasing.named_leases import NamedLeases
@@ -56,7 +56,7 @@ def wire(
         make_board(store), devices, me, notice, in_handovers=volumes.double_writes.found, with_facts=notice
     )
     covered = CoveredUses(devices, leases, consent, conflicts, notice, pools, writers)
-    roomy = base.settings.store.kind in (StoreKind.ETCD, StoreKind.KUBERNETES)
+    roomy = base.settings.store.kind in (StoreKind.ETCD, StoreKind.KUBERNETES, StoreKind.SQLITE)
     own_uses = OwnUses(
         devices,
         leases,
@@ -101,6 +101,8 @@ def wire(
             report=rebuild.report,
         )
 
+    beside_pacemaker = devices.alone and base.settings.cluster.view is ViewKind.PACEMAKER
+    attribute = _attribute_uses(own_uses) if beside_pacemaker else Feature()
     return Rounds(
         conflicts=conflicts,
         reconciler_for=reconciler_for,
@@ -119,7 +121,17 @@ def wire(
             own_uses.status,
         ),
         on_look=(partial(own_uses.inherit, me.boot_id),),
-        on_stop=(neighbours.withdraw_uses,),
+        on_kernel_event=attribute.on_kernel_event,
+        loops=attribute.loops,
+        on_stop=(neighbours.withdraw_uses, *attribute.on_stop),
         # With CSI only the holder sees a disk, so in Kubernetes no missing report proves that it is local.
         on_leases=(nodes.hear,) if isinstance(store, TellsNearby) else (nodes.hear, local.hear),
     )
+
+
+def _attribute_uses(own_uses: OwnUses) -> Feature:
+    from enforcer.cluster.manager._node_uses import Attribute
+    from enforcer.daemon.rounds._attribute_uses import AttributeUses
+
+    uses = AttributeUses(lambda same_round: own_uses.now(same_round=same_round), Attribute())
+    return Feature(on_kernel_event=(uses.hear,), loops=(uses.run,), on_stop=(uses.withdraw,))

@@ -10,6 +10,8 @@ from enforcer.model.lease import Denied, HeldLease, Holder, Lease, Liveness, Sta
 from enforcer.model.volumes import WISHES
 from enforcer.workflow.leasing.session_life import SessionLife
 
+NO_STORE = "no lease store for a multi-attached device"
+
 
 class LeaseClient:
     """Knows the store, and this node's session in it."""
@@ -45,5 +47,4 @@ class LeaseClient:
         """The refusal if the store knows this node alone and other nodes see one of these LUNs."""
         if self._multi_attached is None or not any(self._multi_attached(lun) for lun in luns):
             return None
-        why = "no lease store for a multi-attached device"
-        return Denied(Standing.UNKNOWN, why, remedy='configure [store] kind = "etcd"')
+        return Denied(Standing.UNKNOWN, NO_STORE, remedy='configure [store] kind = "etcd"')

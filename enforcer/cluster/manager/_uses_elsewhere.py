@@ -1,0 +1,78 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Holds a use against the disks that other nodes have published as in use, on the store sqlite. No I/O.
+
+Pacemaker believes that a resource has stopped when its agent says so, but a container or ``umount -l`` may keep the
+filesystem. A published use only refuses. Its absence permits nothing, because a value can vanish at any time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from enforcer.cluster.manager._node_uses import Uses
+from enforcer.cluster.manager.pacemaker_resources import NEEDS_STORE, Met, Picture, meeting
+from enforcer.cluster.manager.pacemaker_state import BEGINNING
+from enforcer.cluster.view import Opinion, Stance, Use
+from enforcer.model.resource import Resources
+
+_STARTS = ("start", "promote")  # a guest that migrates has its disks on both nodes
+_WAY_BY_HAND = "make the resource unmanaged, and run enforcer off on this node alone (docs/pacemaker.md, Repair)"
+
+
+class StillInUse(Opinion):
+    """An objection that ends when another node withdraws its use."""
+
+    __slots__ = ()
+
+
+def exclusive_start(picture: Picture, use: Use) -> str:
+    """Name the resource that starts here by this use, and must have the device alone; "" for every other use."""
+    found = [] if use.running else meeting(picture, use)
+    shared = {each.id for each in picture.configuration.managed if each.shareable or each.locked}
+    return next((name for name in _starting(picture, found) if name not in shared), "")
+
+
+def _starting(picture: Picture, found: Sequence[Met]) -> list[str]:
+    caller, me = picture.caller, picture.me
+    if caller.resource or caller.by_hand or me is None:
+        return [met.instance.id for met in found if met.instance.id == caller.resource and caller.action in _STARTS]
+    return [x.instance.id for x in found if x.exact and x.instance.role in BEGINNING and me.name in x.instance.nodes]
+
+
+def against_start(picture: Picture, use: Use, resource: str, uses: Uses) -> StillInUse | None:
+    """Object to the start of a resource if another node still has its disk."""
+    found = _user(picture, use, uses)
+    if found is None:
+        return None
+    node, disk = found
+    said = f"{node} still uses {disk}, so {resource} cannot start here"
+    remedy = f"find that use on {node} by enforcer uses, and end it; then: crm_resource --resource {resource} --cleanup"
+    return StillInUse(Stance.OBJECTS, said, remedy, node, resource, may_pass=True, is_for_agent=True)
+
+
+def needs_store(picture: Picture, use: Use, opinion: Opinion) -> bool:
+    """Tell whether work by hand is refused, or may be, only because no store would tell the other nodes of it."""
+    is_unmanaged = opinion.stance is Stance.NO_OBJECTION and not (opinion.resource or use.leased)
+    return not picture.caller.resource and (opinion.remedy == NEEDS_STORE or is_unmanaged)
+
+
+def with_way_by_hand(picture: Picture, use: Use, opinion: Opinion, uses: Uses) -> Opinion:
+    """Advise the work without the gate, but only if every other node says that it does not use the disk."""
+    if found := _user(picture, use, uses):
+        return replace(opinion, remedy=f"{found[0]} uses {found[1]}; find that use there by enforcer uses, and end it")
+    if all(name.lower() in map(str.lower, uses) for name in _others(picture)):
+        return replace(opinion, remedy=f"to do it by hand: {_WAY_BY_HAND}")
+    return opinion
+
+
+def _others(picture: Picture) -> list[str]:
+    """A container or a virtual machine of the cluster runs no daemon that could publish."""
+    return sorted(each.name for each in picture.state.members if each.online and each != picture.me and not each.inside)
+
+
+def _user(picture: Picture, use: Use, uses: Uses) -> tuple[str, str] | None:
+    """Find another node that is online and has a part of the device, and that part."""
+    wanted, by_name = Resources(use.resources), {node.lower(): told for node, told in uses.items()}
+    found = ((node, each) for node in _others(picture) for each in sorted(by_name.get(node.lower(), ())))
+    return next(((node, str(each)) for node, each in found if wanted.meet(each)), None)
