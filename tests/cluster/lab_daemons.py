@@ -34,7 +34,8 @@ class GatedLab(Lab):
         """Return when it answers. ``devices``: the LUNs that it sees; by default that of the first resource."""
         node.run("sh", "-c", "mkdir -p /run/state /run/log /run/policy.d; rm -rf /run/machine /run/daemon.pid")
         self.put(node, SETTINGS, _SETTINGS + more_settings)
-        child = node.start("env", *self.python(), "daemon", *(devices or [self.device]))
+        shell = ("sh", "-c", '"$@"; exit', "sh")  # nsenter would stop with a child of its own that is stopped
+        child = node.start(*shell, "env", *self.python(), "daemon", *(devices or [self.device]))
         wait_for(
             "a daemon", lambda: child.poll() is not None or self.sh(node, "test -s /run/daemon.pid").returncode == 0
         )
