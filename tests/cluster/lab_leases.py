@@ -53,9 +53,9 @@ class Leases:
         self._server.kill()
         self._server.wait()
 
-    def wanted_by(self, node: Node, lun: str) -> Watch:
-        """The node wants this LUN from now on, and says "granted" or why it does not get it."""
-        self._watches.append(Watch(node, (*self.lab.python("lease_node.py"), "want", URL, lun)))
+    def wanted_by(self, node: Node, lun: str, once_there: str = "/") -> Watch:
+        """The node wants this LUN once it has that file, and says "granted" or why it does not get it."""
+        self._watches.append(Watch(node, (*self.lab.python("lease_node.py"), "want", URL, lun, once_there)))
         return self._watches[-1]
 
     def settle(self) -> None:

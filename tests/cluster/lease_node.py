@@ -13,6 +13,7 @@ import json
 import socket
 import sys
 import uuid
+from pathlib import Path
 
 from enforcer.cluster.etcd.client import EtcdClient
 from enforcer.cluster.etcd.session import EtcdSession
@@ -52,15 +53,20 @@ async def wanted(lun: str, store: EtcdStore, fencings: ManagerFencings) -> Grant
     return answer
 
 
-async def want(url: str, lun: str) -> None:
+async def want(url: str, lun: str, signal_file: str = "/") -> None:
+    """Until ``signal_file`` exists, it only keeps its session and watches the fencings."""
     me = Holder(socket.gethostname(), str(uuid.uuid4()), "session")
     client = EtcdClient([url])
     session = EtcdSession(client, CLUSTER, me, ttl_s=TTL_S)
     await opened(session)
     store = EtcdStore(client, CLUSTER, me, session=lambda: session.facts, ttl_s=TTL_S)
     view = PacemakerView(lambda path: None, lease_store=True, power_agents=["fence_lab"])
-    fencings = ManagerFencings(view, store, me.node)
+    fencings = ManagerFencings(view, store, me.node, shared_store=True)
     beside = [asyncio.create_task(renewed(session)), asyncio.create_task(fencings.run())]
+    if not Path(signal_file).exists():
+        print(json.dumps({"reason": "idle"}), flush=True)
+    while not Path(signal_file).exists():
+        await asyncio.sleep(0.1)
     while all(not task.done() for task in beside):
         answer = await wanted(lun, store, fencings)
         denied = answer if isinstance(answer, Denied) else None
