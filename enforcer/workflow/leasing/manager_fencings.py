@@ -74,6 +74,7 @@ class ManagerFencings:
         self._boots: dict[tuple[str, str], _Boot] = {}
         self._heard_since_s: float | None = None  # the manager has answered each time since then
         self._looking = asyncio.Lock()
+        self._trouble = ""
 
     async def run(self) -> None:
         """For ever: learn of boots while they live, so that their fencing can be told later."""
@@ -102,9 +103,12 @@ class ManagerFencings:
     async def _guarded_look(self, *, is_poll: bool) -> frozenset[str]:
         try:
             async with self._looking:
-                return await self._look(is_poll=is_poll)
+                fenced, self._trouble = await self._look(is_poll=is_poll), ""
+                return fenced
         except EnforcerError as error:
-            log.info("fencings: %s", error)
+            if str(error) != self._trouble:  # Pacemaker may be stopped for days
+                log.info("fencings: %s", error)
+            self._trouble = str(error)
         except Exception:
             log.exception("cannot check for fencings; retrying")
         return frozenset()
