@@ -24,7 +24,7 @@ from dataclasses import replace
 from enforcer.cluster.manager import _local_work
 from enforcer.cluster.manager import pacemaker_resources as resources
 from enforcer.cluster.manager.pacemaker_resources import Picture as Picture  # its older place
-from enforcer.cluster.manager.pacemaker_state import ClusterState, Member
+from enforcer.cluster.manager.pacemaker_state import ClusterState, Member, ignores_quorum
 from enforcer.cluster.view import Opinion, Stance, Use
 
 
@@ -87,7 +87,7 @@ def _relies_on_fencing(picture: Picture) -> bool:
     state = picture.state
     voters = sum(m.online and m.id.isdigit() for m in state.members)  # a remote node has its name for an id
     is_current = not state.with_quorum and voters <= picture.votes.total
-    return is_current and state.ignores_quorum and state.stonith and picture.configuration.startup_fencing
+    return is_current and ignores_quorum(state) and state.stonith and picture.configuration.startup_fencing
 
 
 def unproven(picture: Picture) -> Opinion | None:

@@ -82,7 +82,12 @@ class ClusterState:
     running: tuple[Running, ...]
     fencings: tuple[Fencing, ...] = ()
     leaving: bool = False  # Pacemaker is shutting down on the node that was asked
-    ignores_quorum: bool = False  # no-quorum-policy, after Pacemaker has applied the CIB's sets and rules
+    _ignores_quorum: bool = False  # no-quorum-policy, after Pacemaker has applied the CIB's sets and rules
+
+
+def ignores_quorum(state: ClusterState) -> bool:
+    """Tell whether ``no-quorum-policy`` is ``ignore``."""
+    return state._ignores_quorum
 
 
 def read_state(text: bytes) -> ClusterState:
@@ -115,7 +120,7 @@ def read_state(text: bytes) -> ClusterState:
         tuple(_running(_child(root, "resources"), cloned=False)),
         tuple(_fencings(root, {member.name for member in members if member.online})),
         leaving=pacemakerd == "shutting_down",
-        ignores_quorum=options.get("no-quorum-policy") == "ignore",
+        _ignores_quorum=options.get("no-quorum-policy") == "ignore",
     )
 
 

@@ -14,20 +14,20 @@ from test_pacemaker_view import cluster as cluster
 
 from enforcer.cluster.manager.corosync import Votes
 from enforcer.cluster.manager.pacemaker_rules import Picture, decide, is_quorum_waived, membership
-from enforcer.cluster.manager.pacemaker_state import read_configuration, read_state
+from enforcer.cluster.manager.pacemaker_state import read_configuration, ignores_quorum, read_state
 from enforcer.cluster.view import Fencing, Quorum, Stance
 
 ALONE = Votes(1, quorate=False, two_node=False, total=1, expected=2)
 SURVIVOR = having(
     replace(WHOLE, votes=ALONE),
     with_quorum=False,
-    ignores_quorum=True,
+    _ignores_quorum=True,
     members=(member(1), member(2, **GONE)),
     running=(running("Starting", "ha1"),),
 )
 NO_QUORUM, NOT_FENCED = "no quorum: 1 of 2 votes", "fencing not confirmed for ha2"
 REFUSED = {
-    "another policy": (having(SURVIVOR, ignores_quorum=False), NO_QUORUM),
+    "another policy": (having(SURVIVOR, _ignores_quorum=False), NO_QUORUM),
     "no stonith": (having(SURVIVOR, stonith=False), NO_QUORUM),
     "no startup-fencing": (
         replace(SURVIVOR, configuration=replace(WHOLE.configuration, startup_fencing=False)),
@@ -69,7 +69,7 @@ def test_the_waiver_ends_no_other_refusal() -> None:
 @pytest.mark.parametrize("policy", ["ignore", "stop", "freeze", "demote", "suicide", "fence", "unknown", None])
 def test_the_policy_is_the_one_that_crm_mon_reports(policy: str | None) -> None:
     text = STATE.replace('no-quorum-policy="stop"', f'no-quorum-policy="{policy}"' if policy else "")
-    assert read_state(text.encode()).ignores_quorum is (policy == "ignore")
+    assert ignores_quorum(read_state(text.encode())) is (policy == "ignore")
 
 
 @pytest.mark.parametrize(
