@@ -20,12 +20,6 @@ _STARTS = ("start", "promote")  # a guest that migrates has its disks on both no
 _WAY_BY_HAND = "make the resource unmanaged, and run enforcer off on this node alone (docs/pacemaker.md, Repair)"
 
 
-class StillInUse(Opinion):
-    """An objection that ends when another node withdraws its use."""
-
-    __slots__ = ()
-
-
 def exclusive_start(picture: Picture, use: Use) -> str:
     """Name the resource that starts here by this use, and must have the device alone; "" for every other use."""
     found = [] if use.running else meeting(picture, use)
@@ -40,17 +34,6 @@ def _starting(picture: Picture, found: Sequence[Met]) -> list[str]:
     return [x.instance.id for x in found if x.exact and x.instance.role in BEGINNING and me.name in x.instance.nodes]
 
 
-def against_start(picture: Picture, use: Use, resource: str, uses: Uses) -> StillInUse | None:
-    """Object to the start of a resource if another node still has its disk."""
-    found = _user(picture, use, uses)
-    if found is None:
-        return None
-    node, disk = found
-    said = f"{node} still uses {disk}, so {resource} cannot start here"
-    remedy = f"find that use on {node} by enforcer uses, and end it; then: crm_resource --resource {resource} --cleanup"
-    return StillInUse(Stance.OBJECTS, said, remedy, node, resource, may_pass=True, is_for_agent=True)
-
-
 def needs_store(picture: Picture, use: Use, opinion: Opinion) -> bool:
     """Tell whether work by hand is refused, or may be, only because no store would tell the other nodes of it."""
     is_unmanaged = opinion.stance is Stance.NO_OBJECTION and not (opinion.resource or use.leased)
@@ -58,20 +41,22 @@ def needs_store(picture: Picture, use: Use, opinion: Opinion) -> bool:
 
 
 def with_way_by_hand(picture: Picture, use: Use, opinion: Opinion, uses: Uses) -> Opinion:
-    """Advise the work without the gate, but only if every other node says that it does not use the disk."""
-    if found := _user(picture, use, uses):
-        return replace(opinion, remedy=f"{found[0]} uses {found[1]}; find that use there by enforcer uses, and end it")
-    if all(name.lower() in map(str.lower, uses) for name in _others(picture)):
-        return replace(opinion, remedy=f"to do it by hand: {_WAY_BY_HAND}")
-    return opinion
+    """Advise the work without the gate, but only if each other online node says that it does not use the disk."""
+    if found := user(picture, use, uses):
+        return replace(opinion, remedy=f"{found[0]} uses {found[1]}; end that use there, which enforcer uses shows")
+    if not all(name.lower() in map(str.lower, uses) for name in _others(picture)):
+        return opinion
+    away = _others(picture, online=False)
+    first = f"make sure that {', '.join(away)} is off, " if away else ""
+    return replace(opinion, remedy=f"to do it by hand: {first}{_WAY_BY_HAND}")
 
 
-def _others(picture: Picture) -> list[str]:
+def _others(picture: Picture, *, online: bool = True) -> list[str]:
     """A container or a virtual machine of the cluster runs no daemon that could publish."""
-    return sorted(each.name for each in picture.state.members if each.online and each != picture.me and not each.inside)
+    return sorted(x.name for x in picture.state.members if x.online is online and x != picture.me and not x.inside)
 
 
-def _user(picture: Picture, use: Use, uses: Uses) -> tuple[str, str] | None:
+def user(picture: Picture, use: Use, uses: Uses) -> tuple[str, str] | None:
     """Find another node that is online and has a part of the device, and that part."""
     wanted, by_name = Resources(use.resources), {node.lower(): told for node, told in uses.items()}
     found = ((node, each) for node in _others(picture) for each in sorted(by_name.get(node.lower(), ())))

@@ -19,10 +19,9 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 
-from enforcer.cluster.manager import _uses_elsewhere
 from enforcer.cluster.manager import pacemaker_rules as rules
-from enforcer.cluster.manager._node_uses import Attribute, Uses
-from enforcer.cluster.manager._uses_elsewhere import StillInUse
+from enforcer.cluster.manager._node_uses import Attribute
+from enforcer.cluster.manager._published_uses import MayBeOver, PublishedUses
 from enforcer.cluster.manager.corosync import Corosync, Votes
 from enforcer.cluster.manager.pacemaker_caller import NOBODY, STARTS, STOPS, Caller, caller
 from enforcer.cluster.manager.pacemaker_fencing import FenceDevices, read_fence_devices
@@ -46,7 +45,6 @@ log = logging.getLogger(__name__)
 
 ANSWER_S = 4.0  # for one program, or longer if somebody can wait longer
 _KEPT_S = 15.0  # for so long, one look serves the further requests of the same start
-_TOLD_S = 2 * ROUND_S  # another node tells within this time that a use has ended
 _POLL_S = 0.2
 MOST_BYTES = 16 << 20
 PLACES = "/usr/sbin:/usr/bin:/sbin:/bin"
@@ -82,8 +80,7 @@ class PacemakerView:
         self._active_groups = active_groups
         self._last: Look | None = None
         self._of_starts: dict[tuple[int, Caller], tuple[float, Look]] = {}  # by agent, with the time of the look
-        self._attribute = Attribute(PLACES)
-        self._clear: tuple[ClusterState, Uses] | None = None  # read after this look, and found to be in nobody's way
+        self._published = PublishedUses(Attribute(PLACES))
         self._locate, self._lease_store, self._group_of = locate, lease_store, group_of
         self._corosync, self._power_agents = Corosync(changed), tuple(power_agents)
         self._devices_before: FenceDevices | None = None  # when fencings were told the last time
@@ -110,8 +107,7 @@ class PacemakerView:
         clock = asyncio.get_running_loop().time
         end_s, opinion = clock() + use.budget_s, await self._opinion(use, who)
         # A start comes at once after the stop, so even a caller that waits for nothing else waits for this news.
-        told_s = min(clock() + _TOLD_S, end_s - ROUND_S)
-        while isinstance(opinion, StillInUse) and clock() < told_s:
+        while isinstance(opinion, MayBeOver) and clock() < end_s - ROUND_S:
             await asyncio.sleep(_POLL_S)
             opinion = await self._opinion(replace(use, budget_s=end_s - clock()), who)
         return replace(opinion, is_for_agent=opinion.is_for_agent or who.action in STARTS | STOPS)
@@ -137,7 +133,7 @@ class PacemakerView:
         self._of_starts = {key: kept for key, kept in self._of_starts.items() if now_s - kept[0] < _KEPT_S}
         if (kept := self._of_starts.get((who.pid, who))) and kept[1][0] == await self._corosync.votes():
             opinion = await self._judge(kept[1], use, who)
-            if not opinion.objects or isinstance(opinion, StillInUse):
+            if not opinion.objects or isinstance(opinion, MayBeOver):
                 return opinion
         look = await self._look(use.budget_s)
         if who.action in STARTS:
@@ -149,13 +145,14 @@ class PacemakerView:
         opinion = Opinion(Stance.NO_OBJECTION, "")
         if who.action in STOPS or use.tool is Tool.LVM:
             return opinion
+        if who.action in STARTS:  # its look tells which other nodes are online
+            return await self._of_new_use(replace(use, budget_s=min(use.budget_s, ANSWER_S)), who)
         if self._last is not None:
             opinion = await self._judge(self._last, use, who)
         if (
             self._last is None
             or opinion.stance is not Stance.NO_OBJECTION
             or who.by_hand
-            or (who.action in STARTS and (who.pid, who) not in self._of_starts)
             or (use.tool and not who.resource)
         ):
             with contextlib.suppress(StoreUnavailable):
@@ -174,20 +171,8 @@ class PacemakerView:
         members = tuple(member.name for member in state.members)
         opinion = rules.decide(picture, use)
         if not self._lease_store:
-            opinion = await self._beside_other_nodes(picture, use, opinion)
+            opinion = await self._published.added_to(opinion, picture, use)
         return replace(opinion, members=members)
-
-    async def _beside_other_nodes(self, picture: rules.Picture, use: Use, opinion: Opinion) -> Opinion:
-        """Add what the other nodes have published. A read that fails leaves the opinion as it is."""
-        if not opinion.objects and (resource := _uses_elsewhere.exclusive_start(picture, use)):
-            known = self._clear[1] if self._clear and self._clear[0] is picture.state else None
-            uses = await self._attribute.uses(ANSWER_S) if known is None else known
-            objection = _uses_elsewhere.against_start(picture, use, resource, uses)
-            self._clear = None if objection else (picture.state, uses)
-            return objection or opinion
-        if use.tid and _uses_elsewhere.needs_store(picture, use, opinion):
-            return _uses_elsewhere.with_way_by_hand(picture, use, opinion, await self._attribute.uses(ANSWER_S))
-        return opinion
 
     async def _with_group(self, use: Use, configuration: Configuration) -> Use:
         """LVM writes to the disks of a group before and after its volumes are active. Raises StoreUnavailable."""

@@ -9,16 +9,18 @@ from dataclasses import replace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from lab_waiting import LONG_S
 from test_pacemaker_guides import HAND, calls, in_maintenance, with_all
 from test_pacemaker_view import HEALTHY, USE, WHOLE, Cluster
 
-from enforcer.cluster.manager import pacemaker
+from enforcer.cluster.manager import _published_uses, pacemaker
 from enforcer.cluster.manager._node_uses import decode, encode
-from enforcer.cluster.manager._uses_elsewhere import against_start, exclusive_start, needs_store, with_way_by_hand
+from enforcer.cluster.manager._published_uses import MayBeOver, PublishedUses
+from enforcer.cluster.manager._uses_elsewhere import needs_store, with_way_by_hand
 from enforcer.cluster.manager.pacemaker_caller import NOBODY, Caller
 from enforcer.cluster.manager.pacemaker_rules import decide
 from enforcer.cluster.manager.pacemaker_state import read_state
-from enforcer.cluster.view import Stance
+from enforcer.cluster.view import Opinion, Stance
 from enforcer.model.resource import ResourceId
 
 WORD = st.text(st.characters(codec="utf-8", exclude_characters="/"), min_size=1)
@@ -34,9 +36,23 @@ def with_peer(picture, **change):
     return replace(picture, state=replace(picture.state, members=members))
 
 
+class Told:
+    """Stands for the attribute."""
+
+    def __init__(self, uses):
+        self.now, self.limits, self._published = uses, [], PublishedUses(self)
+
+    async def uses(self, limit_s):
+        self.limits.append(limit_s)
+        return self.now
+
+    def objection(self, picture, use):
+        opinion = asyncio.run(self._published.added_to(Opinion(Stance.VOUCHES, ""), picture, use))
+        return opinion if opinion.objects else None
+
+
 def objection(picture, use, uses):
-    resource = exclusive_start(picture, use)
-    return against_start(picture, use, resource, uses) if resource else None
+    return Told(uses).objection(picture, use)
 
 
 @given(RESOURCES)
@@ -97,6 +113,27 @@ def test_a_value_counts_only_for_another_node_that_is_online_and_for_the_same_pa
     assert not objection(picture, replace(use, running=True), {name: same})
 
 
+@pytest.mark.parametrize("end", ["new value", "offline"])
+def test_a_value_that_vanishes_under_a_waiting_start_still_counts_until_its_node_says_more_or_is_offline(end):
+    picture, use = calls("system_id", "start", kind="mount")[0]
+    told = Told({peer(picture).name: frozenset(use.resources)})
+    assert told.objection(picture, use)
+    told.now = {}
+    assert told.objection(picture, use)
+    assert not told.objection(replace(picture, caller=replace(picture.caller, pid=99)), use), "the next start is free"
+    told.now = {peer(picture).name: frozenset()} if end == "new value" else {}
+    assert not told.objection(with_peer(picture, online=end != "offline"), use)
+
+
+def test_only_the_first_seconds_of_a_start_wait_for_news_and_no_read_takes_all_of_the_callers_time(monkeypatch):
+    picture, use = calls("system_id", "start", kind="mount")[0]
+    told = Told({peer(picture).name: frozenset(use.resources)})
+    assert isinstance(told.objection(picture, use), MayBeOver)
+    later_ns = _published_uses.boot_ns() + 10 * 10**9
+    monkeypatch.setattr(_published_uses, "boot_ns", lambda: later_ns)
+    assert type(told.objection(picture, replace(use, budget_s=2))) is Opinion and told.limits[-1] < 2
+
+
 @pytest.mark.parametrize("maintenance", [False, True])
 def test_the_way_by_hand_is_named_only_if_the_other_node_says_that_it_does_not_use_the_disk(maintenance):
     picture, use = calls("system_id", "start", kind="mount")[0]
@@ -106,6 +143,9 @@ def test_the_way_by_hand_is_named_only_if_the_other_node_says_that_it_does_not_u
     assert refusal.objects and needs_store(picture, use, refusal)
     assert "enforcer off" in with_way_by_hand(picture, use, refusal, {name: frozenset()}).remedy
     assert with_way_by_hand(picture, use, refusal, {}) == refusal
+    assert (
+        f"make sure that {name} is off" in with_way_by_hand(with_peer(picture, online=False), use, refusal, {}).remedy
+    )
     remedy = with_way_by_hand(picture, use, refusal, {name: frozenset(use.resources)}).remedy
     assert remedy.startswith(f"{name} uses") and "enforcer off" not in remedy
 
@@ -115,6 +155,7 @@ class OnSqlite(Cluster):
 
     def __init__(self, place, monkeypatch):
         super().__init__(place, monkeypatch)
+        monkeypatch.setattr(_published_uses, "_ANSWER_S", LONG_S)
         monkeypatch.setattr(pacemaker, "caller", lambda _tid: Caller("fs", "start", pid=70))
         self.says(
             "crm_mon", HEALTHY.replace('role="Started"', 'role="Starting"').replace('"ha1" id="1"/>', '"ha2" id="2"/>')
@@ -125,12 +166,12 @@ class OnSqlite(Cluster):
     def publishes(self, value, **more):
         self.says("attrd_updater", f'name="enforcer-uses" host="{self.peer}" value="{value}"\n', **more)
 
-    def stances(self, count=1, budget_s=0.0):
+    def stances(self, count=1, **more):
         async def scenario():
             view = self.view()
             view._lease_store = False
             try:
-                return [(await view.opinion(replace(USE, tid=1, budget_s=budget_s))).stance for _ in range(count)]
+                return [(await view.opinion(replace(USE, tid=1, **more))).stance for _ in range(count)]
             finally:
                 await view.close()
 
@@ -150,11 +191,14 @@ def test_only_a_readable_value_refuses(cluster):
 
 
 def test_a_start_waits_for_the_news_that_the_use_has_ended_without_reading_pacemaker_again(cluster):
-    cluster.publishes("1:0a:wwn-b", last=f": > {cluster.place}/attrd_updater.xml; : > {cluster.place}/crm_mon.xml")
+    cluster.publishes(
+        "1:0a:wwn-b", last=f"/bin/sed -i s/wwn-b// {cluster.place}/attrd_updater.xml; : > {cluster.place}/crm_mon.xml"
+    )
     assert cluster.stances(budget_s=60) == [Stance.VOUCHES]
 
 
-def test_one_read_serves_all_requests_of_a_start(cluster):
+@pytest.mark.parametrize("leased", [False, True])
+def test_one_read_serves_all_requests_of_a_start(cluster, leased):
     cluster.publishes("1:0a:", first=f"echo >> {cluster.place}/reads")
-    assert cluster.stances(3) == [Stance.VOUCHES] * 3
+    assert Stance.OBJECTS not in cluster.stances(3, leased=leased)
     assert (cluster.place / "reads").read_text() == "\n"
