@@ -14,7 +14,7 @@ from test_pacemaker_view import cluster as cluster
 
 from enforcer.cluster.manager.corosync import Votes
 from enforcer.cluster.manager.pacemaker_rules import Picture, decide, is_quorum_waived, membership
-from enforcer.cluster.manager.pacemaker_state import read_configuration, ignores_quorum, read_state
+from enforcer.cluster.manager.pacemaker_state import ignores_quorum, read_configuration, read_state
 from enforcer.cluster.view import Fencing, Quorum, Stance
 
 ALONE = Votes(1, quorate=False, two_node=False, total=1, expected=2)
