@@ -28,6 +28,7 @@ from pathlib import Path
 from enforcer.audit import _inbox
 from enforcer.audit.record import stamp
 from enforcer.cluster import _settling
+from enforcer.daemon._cib_disks import wiring as cib_wiring
 from enforcer.daemon._hold import wiring as hold_wiring
 from enforcer.daemon._outdated import wiring as outdated_wiring
 from enforcer.daemon.backends import Guarantees, OfName, make_view
@@ -106,7 +107,10 @@ async def put_together(
     async def status(request: Mapping[str, object]) -> Answer:
         await hold.look()  # the check of the next boot reads what this writes
         await asyncio.gather(files.look(), warnings.look())
-        return await Status(view, sections).answer(request)
+        asked_s = asyncio.get_running_loop().time()
+        told = await Status(view, sections).answer(request)  # which reads the cluster manager
+        await cib.look(asked_s)
+        return told
 
     def accept() -> tuple[str, ...]:
         return configuration.taken.settings.findings.accept
@@ -125,7 +129,8 @@ async def put_together(
     outdated = outdated_wiring.wire(base, kernel.tables, devices, outdated_stacks)
     stack.push_async_callback(tasks.close)  # if the start fails before the other loops begin
     await open_store(base.store, base.store_state, Path(base.settings.paths.state_dir), tasks)
-    view = make_view(base.settings, devices.resolve, base.recorder.notice, base.disks)
+    cib = cib_wiring.make_watch(base, devices)
+    view = make_view(base.settings, devices.resolve, base.recorder.notice, base.disks, cib.hear)
     outside.push_async_callback(view.close)
     files = Files(base.settings, lambda: configuration.taken, audit_only=start.audit_only)
     leasing = leasing_wiring.wire(
@@ -166,7 +171,9 @@ async def put_together(
     mounted = mounted_wiring.wire(base, core)
     warnings = health_wiring.wire_warnings(base, core, lambda: configuration.taken.settings.store)
     hold = hold_wiring.wire(base, core)
-    report = health_wiring.make_report(base, core, sections, accept, lambda: [*warnings.findings(), *hold.findings()])
+    report = health_wiring.make_report(
+        base, core, sections, accept, lambda: [*warnings.findings(), *hold.findings(), *cib.found]
+    )
     rounds = rounds_wiring.wire(
         base, core, consent, lvm.volumes, named.leases, pools.older, leasing.writers, report, leasing.peer_uses
     )
@@ -178,7 +185,8 @@ async def put_together(
     features = together(outdated, features)  # first: a listener that fails ends the round
     features = together(features, Feature(status=(memory.status,), on_look=(memory.hear,), early_loops=(memory.run,)))
     pending = Pending(base.settings, files, core.session, policy_given=start.policy_given)
-    features = together(features, warnings, hold, Feature(status=(pending.status,), loops=(files.run,)))
+    features = together(features, warnings, hold, cib_wiring.wire(cib, view))
+    features = together(features, Feature(status=(pending.status,), loops=(files.run,)))
 
     # The parts that stand in front of all features.
     reconciler = rounds.reconciler_for(features)

@@ -8,7 +8,7 @@ Only what the settings name is loaded, and all of that before the daemon is read
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
@@ -35,6 +35,7 @@ from enforcer.workflow.requests.consent import locate
 if TYPE_CHECKING:
     from enforcer.cluster.etcd.access import EtcdAccess
     from enforcer.cluster.kubernetes.api import Api
+    from enforcer.cluster.manager.pacemaker_configuration import Managed
 
 log = logging.getLogger(__name__)
 OfName = Callable[[ResourceId], Guarantee]
@@ -147,8 +148,12 @@ def make_view(
     resolve: Callable[[DevNum], Device],
     notice: Callable[[str, str, Mapping[str, object]], None],
     disks: DiskAccess | None = None,
+    configured: Callable[[Sequence[Managed]], None] = lambda _: None,
 ) -> ClusterView:
-    """The cluster manager. ``resolve``: what a device is now; ``notice`` tells of its quorum."""
+    """The cluster manager. ``resolve``: what a device is now; ``notice`` tells of its quorum.
+
+    ``configured`` is told of its resources, whenever they were read.
+    """
     if settings.cluster.view is ViewKind.NONE:
         return NoCluster()
     from enforcer.cluster.manager.pacemaker import PacemakerView
@@ -166,6 +171,7 @@ def make_view(
         group_of=partial(group_of, disks),
         active_groups=partial(active_groups, disks.root),
         power_agents=settings.cluster.power_agents,
+        configured=configured,
     )
 
 

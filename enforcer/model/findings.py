@@ -247,6 +247,9 @@ CODES: dict[str, Code] = {
     "uses-untold": _warning(
         Verdict.BUT, "other nodes are not told of all unguarded uses", f"add rules for these disks, {_RELOAD}"
     ),
+    "resource-disk-unguarded": _warning(
+        Verdict.BUT, "a disk of a Pacemaker resource has no rule", f"add a rule for it, {_RELOAD}"
+    ),
     "lun-without-rule": _warning(Verdict.BUT, "a shared LUN has no rule", f"add a rule for it, {_RELOAD}"),
     "group-disk-unguarded": _warning(
         Verdict.BUT, "a disk of a guarded volume group has no rule", f"add it to the group's rule, {_RELOAD}"

@@ -28,6 +28,7 @@ from enforcer.cluster.manager.pacemaker_fencing import FenceDevices, read_fence_
 from enforcer.cluster.manager.pacemaker_state import (
     ClusterState,
     Configuration,
+    Managed,
     Unreadable,
     read_configuration,
     read_state,
@@ -73,11 +74,13 @@ class PacemakerView:
         group_of: Callable[[DevNum], Awaitable[str]] = _no_group,
         power_agents: Iterable[str] = (),
         active_groups: Callable[[], frozenset[str]] = frozenset,
+        configured: Callable[[tuple[Managed, ...]], None] = lambda _: None,
     ) -> None:
         """``locate``: what a device path means here now, called in a thread; ``changed``: quorate, as it is pushed;
         ``group_of``: the LVM volume group that a disk belongs to, or "", raises OSError; ``power_agents``: fence agents
-        that switch a node off, beside those that are known; ``active_groups``: those with a volume in the kernel."""
-        self._active_groups = active_groups
+        that switch a node off, beside those that are known; ``active_groups``: those with a volume in the kernel;
+        ``configured``: the resources with devices, after each look."""
+        self._active_groups, self._configured = active_groups, configured
         self._last: Look | None = None
         self._of_starts: dict[tuple[int, Caller], tuple[float, Look]] = {}  # by agent, with the time of the look
         self._published = PublishedUses(Attribute(PLACES))
@@ -238,6 +241,7 @@ class PacemakerView:
         try:
             devices = read_fence_devices(configuration, self._power_agents)
             self._last = votes, read_state(state), read_configuration(configuration), devices
+            self._configured(self._last[2].managed)
             return self._last
         except Unreadable as error:
             raise StoreUnavailable(str(error), hint="crm_mon -1") from None

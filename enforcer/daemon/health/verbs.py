@@ -27,7 +27,8 @@ _WITH_DISKS = 50
 _MOST_LEASES = 1000
 # Not peer-unguarded: the peer may have reloaded at the same moment, and not have published yet.
 _OF_BOOT = ("boot-fails", "boot-starts-stack", "boot-unmounted")
-_OF_POLICY = ("lun-without-rule", "group-disk-unguarded", "rule-without-disk", "unguarded-here", *_OF_BOOT)
+_WITHOUT_RULE = ("resource-disk-unguarded", "lun-without-rule", "group-disk-unguarded")
+_OF_POLICY = (*_WITHOUT_RULE, "rule-without-disk", "unguarded-here", *_OF_BOOT)
 _NOT_APPLIED = ("no-cluster", "cluster-changed", "files-differ", "ttl-pending", "restart-pending")
 
 
