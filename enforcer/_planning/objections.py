@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from enforcer._planning import written_by_all
+from enforcer._planning import _cib, _starts, written_by_all
 from enforcer._planning.this_node import ThisNode
 from enforcer._planning.written_by_all import WrittenByAll
 from enforcer.model.errors import EnforcerError
@@ -78,22 +78,24 @@ def objections(policy: Policy, node: ThisNode, rule: str = "", disks: DiskAccess
                 f"{devices[0].name} ({resource}) is in use on {' and '.join(sorted(nodes)) or 'two nodes'} at once"
             )
             found.append(_held_against(policy, node, devices[0], Cause.CONFLICT, sentence, _CONFLICT_REMEDY))
-    in_cib = _in_cib(policy, node)
+    in_cib = _in_cib(policy, node, disks)
     meant = (each for each in (*found, *in_cib.found) if not rule or rule in each.rules)
     return Objections(tuple(meant), (*search.doubts, *in_cib.doubts))
 
 
-def _in_cib(policy: Policy, node: ThisNode) -> Objections:
+def _in_cib(policy: Policy, node: ThisNode, disks: DiskAccess | None) -> Objections:
     """Find those of Pacemaker's resources. A standby may lack the device, and then any rule may be about its disks."""
-    from enforcer._planning import _cib
-    from enforcer.cluster.manager._obstacles import obstacles
-
     try:
-        resources = _cib.resources(node)
+        configuration = _cib.configuration(node)
     except EnforcerError as error:
         return Objections(doubts=(f"Pacemaker's resources were not checked: {error}",) if node.pacemaker else ())
-    found, doubts = [], []
-    for each in obstacles(resources, lease_store=not node.alone):
+    if configuration is None:
+        return Objections()
+    from enforcer.cluster.manager._obstacles import obstacles
+
+    found, doubts, told = [], [], set[str]()
+    for each in obstacles(configuration.managed, lease_store=not node.alone):
+        told.add(each.resource)
         if device := next(_cib.devices(node, each.devices), None):
             found.append(_held_against(policy, node, device, Cause.PACEMAKER, each.sentence, each.remedy))
         elif not each.of_the_store:
@@ -101,7 +103,25 @@ def _in_cib(policy: Policy, node: ThisNode) -> Objections:
         else:
             rules = tuple(rule.id for rule in policy.rules if rule.mode is not RuleMode.OFF)
             found.append(Objection(Cause.PACEMAKER, (), rules, bool(rules), False, each.sentence, each.remedy))
+    if node.pacemaker and _cib.has_program(node, "crm_mon"):
+        starts = _starts.Starts(policy, node, _cib.named(node, configuration.managed, disks), _cib.Pacemaker())
+        found += [_of_start(policy, node, each) for each in starts.unnamed()]
+        try:
+            found += [_of_start(policy, node, each) for each in starts.refused(configuration, but=told)]
+        except EnforcerError as error:
+            doubts.append(f"the starts of Pacemaker's resources were not checked: {error}")
     return Objections(tuple(found), tuple(doubts))
+
+
+def _of_start(policy: Policy, node: ThisNode, refusal: _starts.Refusal) -> Objection:
+    rules, enforced = dict[str, None](), False
+    for device in refusal.devices:
+        facts = _facts(node, device, shared=False)  # each node may have its own disk at the path
+        if (entry := guards(policy, device, facts)).guarded:
+            rules |= dict.fromkeys(_deciders(policy, device, facts))
+            enforced |= not entry.audit
+    resources = tuple(sorted({str(resource) for device in refusal.devices for resource in device.resources}))
+    return Objection(Cause.PACEMAKER, resources, (*rules,), bool(rules), enforced, refusal.sentence, refusal.remedy)
 
 
 def against_logged_rule(

@@ -13,9 +13,9 @@ from shlex import quote
 
 from enforcer._next_boot.check import COMMAND, EarlyUse, needs_lease
 from enforcer._next_boot.tables import Line
-from enforcer._planning import _boot_check
+from enforcer._planning import _boot_check, _failover_time
 from enforcer._planning.objections import Cause, objections
-from enforcer._planning.sharing import Sharing, has_rule
+from enforcer._planning.sharing import Sharing, has_rule, may_be_shared
 from enforcer._planning.this_node import policy_dir
 from enforcer.history.readiness import Case, Trials
 from enforcer.model.findings import some
@@ -114,7 +114,7 @@ class Promotion:
         plan.contents = {name: new for name, new in plan.contents.items() if new != self._contents[name]}
         plan.promoted = [rule.id for rule in ready]
         plan.off = [rule.id for rule in self._policy.rules if rule.mode is RuleMode.OFF]
-        plan.warnings[:0] = self._objections.doubts
+        plan.warnings[:0] = [*self._objections.doubts, *_failover_time.warnings(self._policy, self._sharing.node)]
         return plan
 
     def _may_need_lease(self, device: Device, line: Line) -> bool:
@@ -171,10 +171,7 @@ class Promotion:
             yield Skipped(name, Reason.FSTAB, said, f"{'; '.join(remedies)}, then: {_AGAIN}")
 
     def _may_be_shared(self, policy: Policy, device: Device) -> bool:
-        """Judge as ``daemon.backends.is_multi_attached`` does."""
-        rule = policy.rule(self._sharing.guarding(policy, device).rule)
-        stated = rule.multi_attached if rule else None
-        return device.attached_by != "local" if stated is None else stated
+        return may_be_shared(policy.rule(self._sharing.guarding(policy, device).rule), device)
 
     def _looks_local(self, rule: Rule, luns: Collection[str]) -> Skipped:
         said = f"{some(sorted(luns))} looks local, and no other node reports it"

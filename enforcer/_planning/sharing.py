@@ -5,22 +5,18 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
-from functools import partial
 from typing import TYPE_CHECKING
 
-from enforcer._planning import _cib, written_by_all
-from enforcer._planning.survey import group_in_label
+from enforcer._planning import _cib
 from enforcer._planning.this_node import ThisNode
 from enforcer.model.errors import EnforcerError
-from enforcer.model.resource import LOOK_LOCAL, UNKNOWN_TRANSPORT, Device, DevNum, ResourceId
+from enforcer.model.resource import LOOK_LOCAL, UNKNOWN_TRANSPORT, Device, ResourceId
 from enforcer.policy.engine import Facts, Guarding, guards
 from enforcer.policy.match import Answer, match_device, rules_about_device
-from enforcer.policy.rules import RULE_USES, Policy, RuleMode
+from enforcer.policy.rules import RULE_USES, Policy, Rule, RuleMode
 
 if TYPE_CHECKING:
     from enforcer.storage.disk_access import DiskAccess
-
-_WITHIN_S = 5.0  # for one label
 
 
 class Sharing:
@@ -34,7 +30,7 @@ class Sharing:
         self.devices = [each for each in node.devices if not each.system]
         self._given = {hardware: given for each in node.devices for given, hardware in each.twins}
         self.seen = {self.name(lun) for lun in node.seen or ()}
-        self._groups = _groups_in_labels(node, disks)
+        self._groups = _cib.groups_in_labels(node, disks)
         if node.alone and node.pacemaker:
             self.seen |= self._of_pacemaker()
         transports: dict[str, set[str]] = {}
@@ -108,19 +104,7 @@ def has_rule(policy: Policy, device: Device) -> bool:
     return any(match_device(rule, device) is Answer.YES for rule in rules_about_device(policy, device))
 
 
-def _groups_in_labels(node: ThisNode, disks: DiskAccess | None) -> dict[DevNum, str]:
-    """Map physical volumes to "vg:NAME". A label in a logical volume is a guest's, and DRBD is not opened."""
-    from enforcer.storage.disk_access import DiskAccess
-    from enforcer.storage.in_time import InTime
-
-    disks = disks or DiskAccess(root=node.root)
-    in_time = InTime(_WITHIN_S)
-    copies = {dev for each in node.devices if each.backing for dev in (each.dev, *each.below)}
-    found = {}
-    for device in written_by_all.readable(node.devices):
-        if device.dev not in copies and not any(name.startswith("vg:") for name in device.aliases):
-            try:
-                found[device.dev] = in_time.ask(device.dev, partial(group_in_label, disks, device))
-            except (OSError, EnforcerError):
-                continue  # a generated rule for its group is then skipped as one without a disk
-    return found
+def may_be_shared(rule: Rule | None, device: Device) -> bool:
+    """Judge as ``daemon.backends.is_multi_attached`` does. ``rule`` is the one that guards the device."""
+    stated = rule.multi_attached if rule else None
+    return device.attached_by != "local" if stated is None else stated

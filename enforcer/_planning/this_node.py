@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 
 from enforcer._control_client import Client
 from enforcer.audit import old_records
-from enforcer.audit.loose import mappings, text, texts
+from enforcer.audit.loose import mappings, number, text, texts
 from enforcer.model.errors import EnforcerError
-from enforcer.model.resource import Device
+from enforcer.model.resource import Device, ResourceId
 
 if TYPE_CHECKING:
     from enforcer.settings import Settings
@@ -37,6 +37,18 @@ class ThisNode:
     conflicts: SeenBy = field(default_factory=dict)  # resource -> the nodes that use it at once now, if they are known
     pacemaker: bool = False  # the daemon asks Pacemaker
     answered: bool = False  # the daemon has told all this, so nothing is from its file or left out
+    _used: frozenset[ResourceId] = frozenset()
+    _settings: Settings | None = None
+
+
+def used_on(node: ThisNode) -> frozenset[ResourceId]:
+    """Return what is in use on the node, as its daemon says."""
+    return node._used
+
+
+def settings_of(node: ThisNode) -> Settings | None:
+    """Return the settings by which the node was looked at."""
+    return node._settings
 
 
 def look(socket: Path | str, root: Path = Path("/")) -> ThisNode:
@@ -67,6 +79,8 @@ def look(socket: Path | str, root: Path = Path("/")) -> ThisNode:
         _conflicts(told, status),
         asks_pacemaker,
         answered,
+        _used(told),
+        settings,
     )
 
 
@@ -89,6 +103,11 @@ def _ask(socket: Path | str, verb: str, more_s: float = 0.0) -> Mapping[str, obj
         return Client(socket, timeout=WAIT_S + more_s).ask(verb)
     except EnforcerError:
         return {}
+
+
+def _used(told: Mapping[str, object]) -> frozenset[ResourceId]:
+    used = (each for each in mappings(told, "devices") if number(each, "uses") or text(each, "in_use"))
+    return frozenset(ResourceId.parse(name) for each in used for name in texts(each, "resources"))
 
 
 def _conflicts(told: Mapping[str, object], status: Mapping[str, object]) -> SeenBy:

@@ -6,7 +6,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from enforcer import settings
-from enforcer._planning import _boot_check, this_node
+from enforcer._planning import _boot_check, _failover_time, this_node
 from enforcer._planning.objections import Cause, Objection, objections
 from enforcer.cli.node_checks import Check
 from enforcer.model.errors import EnforcerError
@@ -28,6 +28,7 @@ def check(config: Path | None, socket: Path) -> list[Check]:
     found += [
         Check("next boot", True, x.message, x.remedy) for x in _boot_check.findings(policy, node) if not x.accepted
     ]
+    found += [Check("failover", True, *each) for each in _failover_time.check(policy, node)]
     return [*found, *(Check(_NAME, True, doubt, _IN_DOUBT) for doubt in against.doubts)]
 
 

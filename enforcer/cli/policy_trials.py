@@ -9,7 +9,7 @@ from pathlib import Path
 
 from enforcer import settings
 from enforcer._control_client import Client
-from enforcer._planning import _boot_check, new_rules, this_node
+from enforcer._planning import _boot_check, _failover_time, new_rules, this_node
 from enforcer._planning.objections import Cause, objections
 from enforcer._planning.sharing import Sharing
 from enforcer._planning.survey import Survey
@@ -110,7 +110,7 @@ def _promote(options: Namespace, output: Output) -> int:
     against = objections(policy, node, options.rule)
     rule = _promotable(policy, options.rule, for_sbd=any(each.cause is Cause.SETTINGS for each in against.found))
     warnings = [f"{rule.id} should not enforce: {each.sentence}; {each.remedy}" for each in against.found]
-    warnings += against.doubts
+    warnings += [*against.doubts, *_failover_time.warnings(policy, node)]
     rules = tuple(replace(each, mode=RuleMode.ENFORCE) if each is rule else each for each in policy.rules)
     warnings += _boot_check.warnings(replace(policy, rules=rules), node)
     for warning in warnings:

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Finds the resources of a CIB whose start would be refused on a guarded disk. No I/O."""
+"""Finds the resources whose start would be refused for a reason that ``_rehearsal.py`` cannot see. No I/O.
+
+The view is not asked for what the kernel opens by itself, and the CIB does not name the members of an array or pool.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +16,7 @@ from enforcer.cluster.manager.pacemaker_configuration import Managed
 class Obstacle:
     """``devices`` are the paths that the resource names."""
 
+    resource: str
     devices: tuple[str, ...]
     sentence: str
     remedy: str
@@ -25,13 +29,13 @@ def obstacles(resources: Sequence[Managed], *, lease_store: bool) -> Iterator[Ob
         who = f"Pacemaker's resource {each.id} ({each.agent}) would not start"
         if each.is_pool and each.cloned:
             said = f"{who} on a second node: nodes cannot share the lease of an array or pool"
-            yield Obstacle(each.devices, said, 'give its disks a rule with mode = "off"')
+            yield Obstacle(each.id, each.devices, said, 'give its disks a rule with mode = "off"')
         elif each.is_pool and not lease_store:
             said = f"{who}: the CIB does not name all its disks, and the store sqlite refuses the others"
-            yield Obstacle(each.devices, said, "use etcd or sanlock as the store", of_the_store=True)
+            yield Obstacle(each.id, each.devices, said, "use etcd or sanlock as the store", of_the_store=True)
         for path in each.devices if each.kernel_opens else ():
             is_leased = any(other.creates(path) and not other.moves_by_volume for other in resources)
             if path.startswith("/dev/") and not is_leased:
                 said = f"{who}: the kernel opens {path} by itself, and cannot wait for a lease"
                 remedy = 'export a volume of a group that LVM-activate moves, or give the disk a rule with mode = "off"'
-                yield Obstacle((path,), said, remedy)
+                yield Obstacle(each.id, (path,), said, remedy)
