@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from enforcer.cluster.manager.pacemaker_state import ClusterState
     from enforcer.storage.disk_access import DiskAccess
 
-_WITHIN_S = 5.0  # for one label
+_WITHIN_S = 5.0  # for one label or path
 _ANSWER_S = 30.0
 
 
@@ -89,10 +89,13 @@ def resources(node: ThisNode) -> tuple[Managed, ...]:
 
 def devices(node: ThisNode, paths: Iterable[str]) -> Iterator[Device]:
     """Yield those of the devices that exist here. A standby lacks the ones that a resource creates."""
+    from enforcer.storage.in_time import InTime
+
+    in_time = InTime(_WITHIN_S)  # the source of a bind mount may lie on a dead server
     for path in paths:
         for root in dict.fromkeys((node.root, Path("/"))):  # the agents know of no other root
-            with suppress(EnforcerError):
-                yield find_device.find(path, node.devices, root, wildcards=False)
+            with suppress(EnforcerError, TimeoutError):
+                yield in_time.ask(path, partial(find_device.find, path, node.devices, root, wildcards=False))
                 break
 
 
