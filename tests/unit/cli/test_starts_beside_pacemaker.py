@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import re
+import threading
 from dataclasses import replace
 from pathlib import Path
 from xml.etree import ElementTree
@@ -13,9 +14,11 @@ from lab_machine import A, C, D, three_luns
 from test_promote_all import Site
 from test_written_by_all import rule
 
-from enforcer._planning import _cib, _failover_time, survey
+from enforcer._planning import _cib, _failover_time, find_device, survey
+from enforcer.cluster.manager import _rehearsal
 from enforcer.cluster.manager.corosync import Votes
 from enforcer.cluster.manager.pacemaker_state import ClusterState, Member, Running
+from enforcer.cluster.view import Fencing, Opinion, Stance
 from enforcer.install.pair.settings_file import IO_TIMEOUT_S
 from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import ResourceId
@@ -260,6 +263,40 @@ def test_a_lost_quorum_counts_only_where_pacemaker_starts_without_one(node, clus
 def test_a_node_that_is_offline_now_holds_up_nothing(node, cluster):
     cluster.cib, cluster.offline = cib(FS), {THERE}
     assert node.set_up().skipped() == {}
+
+
+@pytest.mark.parametrize("trouble", [{"unclean": True}, {"pending": True}, {"leaving": True}, {"standby": True}])
+def test_trouble_that_passes_holds_up_nothing(node, cluster, trouble):
+    cluster.cib = cib(FS)
+    now = replace(cluster.state(), with_quorum=False, leaving=True, fencings=(Fencing(THERE, "key", done=False),))
+    cluster.state = lambda: replace(now, members=tuple(replace(each, **trouble) for each in now.members))
+    assert node.set_up().skipped() == {}
+
+
+def test_sqlite_needs_the_view_to_vouch_for_a_shared_disk(node, cluster, monkeypatch):
+    monkeypatch.setattr(_rehearsal, "decide", lambda *_: Opinion(Stance.NO_OBJECTION, ""))
+    cluster.cib = cib(FS)
+    node.policy(rule("db", "audit", C) + "multi_attached = false\n")
+    assert node.doctor() == []
+    node.policy(rule("db", "audit", C))
+    assert "the store sqlite refuses a disk for which Pacemaker does not vouch" in node.doctor()[0].sentence
+    on_etcd(node)
+    assert node.doctor() == []
+
+
+def test_a_path_on_a_dead_server_hangs_no_command(node, cluster, monkeypatch):
+    def number_behind(path, root):
+        assert path != "/srv/nfs/data" or over.wait(600)
+        return real(path, root)
+
+    over, real = threading.Event(), find_device.number_behind
+    monkeypatch.setattr(find_device, "number_behind", number_behind)
+    monkeypatch.setattr(_cib, "_WITHIN_S", 0.1)
+    cluster.cib = cib(primitive("bound", device="/srv/nfs/data"))
+    try:
+        assert node.doctor() == []
+    finally:
+        over.set()
 
 
 @pytest.mark.parametrize(("remote", "starts"), [(HERE, False), (THERE, True)])
