@@ -22,8 +22,12 @@ pytestmark = pytest.mark.timeout(0)  # each step has its own limits
 SOME = (Steps.move_and_back, Steps.mount_on_the_standby, Steps.lose_power_and_return)
 # The volume first grows as the gate has found it, and then as the agent has activated it.
 UPKEEP = (Steps.grow_and_snapshot, Steps.move_and_back, Steps.grow_and_snapshot, Steps.use_by_hand_on_the_active_node)
-ALL = (*UPKEEP, *SOME[1:], Steps.fail_a_stop, Steps.lose_all_power)
-REFUSALS = (Steps.mount_on_the_standby, Steps.use_by_hand_on_the_active_node, Steps.use_by_hand_in_maintenance)
+BY_HAND = (Steps.add_a_lun, Steps.keep_a_mount_in_a_container, Steps.repair)
+ALL = (*UPKEEP, *SOME[1:], Steps.fail_a_stop, Steps.lose_all_power, *BY_HAND)
+REFUSALS = (
+    *(Steps.mount_on_the_standby, Steps.use_by_hand_on_the_active_node, Steps.use_by_hand_in_maintenance),
+    *BY_HAND,
+)
 CASES = {
     ("system_id", "sqlite"): (*ALL, Steps.use_by_hand_in_maintenance),
     **{(name, guide.store): SOME for name, guide in GUIDES.items() if name != "system_id"},
@@ -98,6 +102,21 @@ def test_a_cluster_boots_and_moves_with_the_hold_on(machines, name):
         steps.rely_on_the_hold()
         steps.boot_under_the_hold()
         steps.move_and_back()
+    except Exception:
+        print(site.diagnosis(), flush=True)
+        raise
+    machines.good = site
+
+
+@pytest.mark.parametrize("store", ["sqlite", "etcd"])
+def test_a_cluster_of_0_5_is_upgraded_while_it_runs(machines, store):
+    site = machines.with_cluster(GUIDES["system_id"])
+    steps = Steps(site)
+    try:
+        manual.install(site, manual.package_0_5())
+        manual.enforce(site, store)
+        assert site.sh(site.nodes[0], "enforcer version").startswith("enforcer 0.5.0")
+        steps.upgrade()
     except Exception:
         print(site.diagnosis(), flush=True)
         raise

@@ -3,10 +3,15 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+import tempfile
 import time
+from collections.abc import Sequence
 
 from tools.lab import bytecode, page
-from tools.lab.ha.guides import FIRST, LUNS
+from tools.lab.debian import Debian
+from tools.lab.ha.guides import FIRST, LUNS, SECOND
 from tools.lab.ha.site import ETCD, LEASE_WWN, Site, host
 from tools.lab.images import CHECKOUT
 from tools.lab.kubernetes.site import PATIENT, package
@@ -14,11 +19,17 @@ from tools.lab.reader import HOME, Reader, commands
 from tools.lab.san.debian_pair import SANLOCK
 
 _PAGE = "docs/pacemaker.md"
+_PACKAGE = f"{HOME}/mount-enforcer_lab.deb"
+_COMMIT_0_5 = "1248b786"
+_BUILD = "import sys; from tools.lab.kubernetes.site import package; sys.stdout.buffer.write(package())"
+_OPTIONAL = "`enforcer policy reload`"  # to try a new rule in mode audit
+_SWITCHES = ("enforcer off --yes", "enforcer on")
 _TLS = "--ca /etc/enforcer/ca.pem --cert /etc/enforcer/node.pem --key /etc/enforcer/node.key"
 _EXAMPLES = {
     f"https://192.0.2.1:2379 https://192.0.2.2:2379 https://192.0.2.3:2379 {_TLS}": ETCD,
     "wwn-0x5000c50015ea71ac": LUNS[0].lun,
     "/dev/sdc": f"/dev/disk/by-id/wwn-{LEASE_WWN:#x}",
+    "/dev/sdd": SECOND,
 }
 _FORGET = """
 enforcer setup --no-hold --yes
@@ -28,23 +39,40 @@ cp /root/enforcer.toml /etc/enforcer
 """
 
 
-def _follow(site: Site, heading: str, *, skip: int = 0) -> None:
-    """Type one section. Raises AssertionError if a command fails, or prints something else."""
+def _section(heading: str, name: str = _PAGE) -> list[page.Command]:
+    return commands(page.part((CHECKOUT / name).read_text(), heading).replace(_OPTIONAL, ""), name)
+
+
+def _follow(site: Site, steps: list[page.Command], nodes: Sequence[Debian] = ()) -> None:
+    """``nodes`` play node-1 and node-2. Raises AssertionError if a command fails, or prints something else."""
     disk = FIRST if site.guide.on_array else "/dev/drbd0"
-    reader = Reader({host(x): x for x in site.nodes}, _EXAMPLES | {"/dev/sdb": disk, "san-1": f"san-{time.time_ns()}"})
-    steps = commands(page.part((CHECKOUT / _PAGE).read_text(), f"### {heading}"), _PAGE)
-    assert not (wrong := next(reader.follow_all(steps[skip:]), "")), wrong
+    named = dict(zip(map(host, site.nodes), nodes or site.nodes, strict=True))
+    reader = Reader(named, _EXAMPLES | {"/dev/sdb": disk, "san-1": f"san-{time.time_ns()}"})
+    assert not (wrong := next(reader.follow_all(steps), "")), wrong
 
 
-def install(site: Site) -> None:
-    """Type the first section. Machines that have the package keep it. Raises AssertionError, CommandFailed."""
+def package_0_5() -> bytes:
+    """Build the package of 0.5.0 with its own tools, which only git's history has. Raises CalledProcessError."""
+    sources = subprocess.check_output(["git", "-C", CHECKOUT, "archive", _COMMIT_0_5])
+    with tempfile.TemporaryDirectory() as place:
+        subprocess.run(["tar", "-xC", place], input=sources, check=True)
+        return subprocess.check_output([sys.executable, "-c", _BUILD], cwd=place)
+
+
+def install(site: Site, older: bytes = b"") -> None:
+    """Type the first section. Machines that have the package keep it, unless an ``older`` one is given.
+
+    Raises AssertionError, CommandFailed.
+    """
+    if older:
+        site.on_both(lambda node: site.sh(node, "dpkg --purge mount-enforcer; rm -f /root/enforcer.toml"))
     has_package = site.nodes[0].run("test -e /root/enforcer.toml").ok
     if not has_package:
-        built = package()
+        built = older or package()
         compiled = bytecode.of(built)  # an emulated CPU needs minutes for that
         site.on_both(lambda node: bytecode.bring(node, compiled))
-        site.on_both(lambda node: node.put(f"{HOME}/mount-enforcer_lab.deb", built))
-    _follow(site, "Install", skip=int(has_package))
+        site.on_both(lambda node: node.put(_PACKAGE, built))
+    _follow(site, _section("### Install")[int(has_package) :])
     site.on_both(lambda node: site.sh(node, f"{PATIENT}; cp /etc/enforcer/enforcer.toml /root"))
 
 
@@ -52,9 +80,29 @@ def enforce(site: Site, store: str) -> None:
     """Type the other sections. Raises AssertionError, CommandFailed."""
     if store == "sanlock":
         site.on_both(lambda node: site.sh(node, SANLOCK))
-    _follow(site, f"Start with {store}")
-    _follow(site, "Enforce")
+    site.store = store
+    _follow(site, _section(f"### Start with {store}"))
+    _follow(site, _section("### Enforce"))
     site.on_both(lambda node: site.sh(node, "sync"))
+
+
+def repair(site: Site, nodes: Sequence[Debian]) -> None:
+    """Type the work by hand, on the first of ``nodes``. Raises AssertionError."""
+    steps = _section("### Repair and other work by hand")
+    _follow(site, [each for each in steps if site.store == "sqlite" or each.text not in _SWITCHES], nodes)
+
+
+def add_rule(site: Site) -> None:
+    """Give a new LUN its rule. Raises AssertionError."""
+    _follow(site, _section("## Add a LUN", "docs/enforcing.md"))
+
+
+def upgrade(site: Site, node: Debian) -> None:
+    """Install today's package in dpkg's two halves, with the compiled modules in between. Raises CommandFailed."""
+    node.put(_PACKAGE, built := package())
+    site.sh(node, f"dpkg --unpack {_PACKAGE}")
+    bytecode.bring(node, bytecode.of(built))
+    site.sh(node, "dpkg --configure mount-enforcer; sync")
 
 
 def begin_anew(site: Site) -> None:

@@ -18,6 +18,7 @@ from tools.lab.ha._power import PowerSwitch
 from tools.lab.ha.guides import HERE, LOCAL_WWN, LUNS, SERVICE, Guide
 from tools.lab.lab import Lab
 from tools.lab.san import fabric
+from tools.lab.san.array import Volume
 from tools.lab.san.cluster import add_array
 from tools.lab.san.debian_pair import LOG_IN
 from tools.lab.san.fabric import ISCSI
@@ -78,6 +79,7 @@ class Site:
     """Commands raise CommandFailed and LostVM, and waits raise TooLate."""
 
     guide: Guide  # which was built last
+    store = ""  # of mount-enforcer, once it is set up
 
     def __init__(self, lab: Lab, switch: PowerSwitch) -> None:
         self.lab = lab
@@ -132,6 +134,14 @@ class Site:
         prefers = f'<rsc_location id="first" rsc="{SERVICE}" node="{host(first)}" score="10"/>'
         self.configure(guide.resources, guide.constraints + prefers)
         self.settle()
+
+    def add_lun(self) -> Volume:
+        """Show one more LUN to both nodes."""
+        number = len(self.luns)
+        self.luns.append(volume := self.array.create(f"added-{number}", ISCSI, lun=number))
+        rescan = f"iscsiadm -m session --rescan; udevadm wait --timeout=300 /dev/disk/by-id/{volume.lun}"
+        self.on_both(lambda node: self.sh(node, rescan))
+        return volume
 
     def remove_resources(self) -> None:
         """Stop and delete all but the fence device."""
@@ -205,6 +215,15 @@ class Site:
             with suppress(ValueError):
                 found.append(json.loads(line))
         return found
+
+    def await_refusal(self, node: Debian, says: str, *, since: int) -> None:
+        """Wait for a refusal with these words in the audit log, after so many records."""
+
+        def reasons() -> list[str]:
+            return [each["reason"] for each in self.records(node)[since:] if each.get("effect") == "refuse"]
+
+        pace.until(30, lambda: any(says in reason for reason in reasons()), reasons, every_s=2)
+        self.lab.say(f"{node.name} has refused: {reasons()[-1]}")
 
     def diagnosis(self) -> str:
         """Tell what each running node has to say."""

@@ -3,14 +3,18 @@
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Sequence
 from itertools import groupby
 
+from enforcer import __version__
 from tools.lab import pace
 from tools.lab.debian import Debian
+from tools.lab.ha import manual
+from tools.lab.ha._added_lun import AddedLun
 from tools.lab.ha._client import Clients
-from tools.lab.ha.guides import ANY_GROUP, FIRST, HERE, SERVICE, VOLUME
+from tools.lab.ha.guides import ANY_GROUP, FIRST, HERE, LUNS, SECOND, SERVICE, VOLUME
 from tools.lab.ha.site import Site, host
 
 _BAN = f"crm_resource -Q -r {SERVICE} --ban --node {{}}"
@@ -31,6 +35,7 @@ class Steps:
         self._mark = site.array.mark()
         self._fenced = len(site.switch.fenced)
         self._active = site.active()
+        self._added: AddedLun | None = None
         self.check(site.nodes if site.guide.on_both else self._active[:1] or site.nodes[:1])
 
     @property
@@ -50,7 +55,8 @@ class Steps:
             self._clients.check(node)
             node.run(site.guide.check or "true", check=True)
         writes = site.array.writes(since=self._mark)
-        writers = [name for name, _ in groupby(write.node for write in writes)]
+        of_guide = {each.name for each in LUNS}
+        writers = [name for name, _ in groupby(write.node for write in writes if write.volume in of_guide)]
         expected = list(dict.fromkeys(node.name for node in (*self._active, *active)))
         if site.guide.on_both:
             assert {node.name for node in active} <= set(writers) <= set(expected), f"the array saw {set(writers)}"
@@ -145,11 +151,52 @@ class Steps:
         done = node.run(f"exec 2>&1; {command}", 300)
         self._site.lab.say(f"{node.name}# {command}\n{done.out}")
         assert not done.ok, f"{command} has worked"
+        self._site.await_refusal(node, says, since=known)
 
-        def reasons() -> list[str]:
-            return [each["reason"] for each in self._site.records(node)[known:] if each.get("effect") == "refuse"]
+    def repair(self) -> None:
+        """The group keeps its second LUN and volume, and moves with them."""
+        site, (here, there) = self._site, self._roles
+        self._clients.remember(here)
+        if site.store == "sqlite":
+            self._must_be_refused(here, _OPEN + SECOND, "")
+        manual.repair(site, (here, there))
+        self.check(site.nodes[:1])
+        self._must_be_refused(self._roles[1], _OPEN + SECOND, host(self._roles[0]))
+        self.move()
+        site.sh(self._roles[0], "blkid -p -n xfs /dev/shared/more")
 
-        pace.until(30, lambda: any(says in reason for reason in reasons()), reasons, every_s=2)
+    def add_a_lun(self) -> None:
+        """A second resource gets a LUN that no rule names. It is stopped at the end."""
+        here, there = self._roles
+        self._added = added = AddedLun(self._site)
+        added.create(here)
+        added.await_finding(True)
+        manual.add_rule(self._site)
+        added.await_finding(False)
+        self._must_be_refused(there, f"mount {added.device} /mnt", host(here))
+        added.move(there)
+        added.stop()
+        self.check()
+
+    def keep_a_mount_in_a_container(self) -> None:
+        """It needs the resource of ``add_a_lun``: below LVM-activate, the stop would fail, and the node be fenced."""
+        assert self._added
+        here, there = self._roles
+        self._added.move(here)
+        self._added.move_under_a_container(here, there)
+        self._added.move_while_a_container_ends(there, here)
+        self._added.stop()
+        self.check()
+
+    def upgrade(self) -> None:
+        """Upgrade the standby, move to it and back, upgrade the active node, and move again."""
+        here, there = self._roles
+        for node, moves in (there, self.move_and_back), (here, self.move):
+            manual.upgrade(self._site, node)
+            status = json.loads(node.run("enforcer status --json", 300).out)
+            assert status["version"] == __version__, status
+            self.mount_on_the_standby()
+            moves()
 
     def fail_a_stop(self) -> None:
         """Keep the volume open, so that LVM cannot deactivate it."""
