@@ -56,8 +56,8 @@ class PublishedUses:
         self._starts = {key: each for key, each in self._starts.items() if now_s - each.asked_s < _FORGET_S}
         start = self._starts.setdefault((picture.caller.pid, resource), _Start(now_s))
         start.asked_s = now_s
-        if start.clear_in is not picture.state:
-            start.uses |= await self._read(use)
+        fresh = start.uses if start.clear_in is picture.state else await self._read(use)
+        start.uses |= fresh
         found = _uses_elsewhere.user(picture, use, start.uses)
         start.clear_in = None if found else picture.state
         if found is None:
@@ -67,7 +67,8 @@ class PublishedUses:
         remedy = (
             f"end that use on {node}, which enforcer uses shows; then: crm_resource --resource {resource} --cleanup"
         )
-        kind = MayBeOver if now_s - start.began_s < _TOLD_S else Opinion
+        # If the value has vanished, only a new look at Pacemaker can tell whether its node has left in good order.
+        kind = MayBeOver if now_s - start.began_s < _TOLD_S and _uses_elsewhere.user(picture, use, fresh) else Opinion
         return kind(Stance.OBJECTS, said, remedy, node, resource, may_pass=True, is_for_agent=True)
 
     async def _read(self, use: Use) -> Uses:

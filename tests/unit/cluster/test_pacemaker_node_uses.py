@@ -197,6 +197,15 @@ def test_a_start_waits_for_the_news_that_the_use_has_ended_without_reading_pacem
     assert cluster.stances(budget_s=60) == [Stance.VOUCHES]
 
 
+def test_a_start_goes_on_at_once_if_the_old_node_leaves_in_good_order_before_it_tells_of_its_stop(cluster, monkeypatch):
+    monkeypatch.setattr(_published_uses, "_TOLD_S", 10 * LONG_S)
+    place, state = cluster.place, (cluster.place / "crm_mon.xml").read_text()
+    left = state.replace('online="true"', 'online="false"', 1).replace('expected_up="true"', 'expected_up="false"', 1)
+    (place / "left.xml").write_text(left)
+    cluster.publishes("1:0a:wwn-b", last=f": > {place}/attrd_updater.xml; /bin/cp {place}/left.xml {place}/crm_mon.xml")
+    assert cluster.stances(budget_s=14) == [Stance.VOUCHES]  # less than the time for which a look is kept
+
+
 @pytest.mark.parametrize("leased", [False, True])
 def test_one_read_serves_all_requests_of_a_start(cluster, leased):
     cluster.publishes("1:0a:", first=f"echo >> {cluster.place}/reads")
