@@ -10,8 +10,8 @@ from collections.abc import Iterator, Mapping
 
 from enforcer.cluster.manager._named_devices import NamedDevices
 from enforcer.model.findings import Finding, finding, some
-from enforcer.model.resource import LOOK_LOCAL, Device, DevNum
-from enforcer.policy.match import has_rule
+from enforcer.model.resource import LOOK_LOCAL, Device, DevNum, UseKind
+from enforcer.policy.match import Answer, match_device, rules_about_device
 from enforcer.policy.rules import Policy
 from enforcer.workflow.disks.known import Known
 
@@ -30,7 +30,7 @@ class WithoutRule:
         self._open = {
             each.device.dev
             for each in disks
-            if not (each.guarding.guarded or each.device.system or has_rule(policy, each.device))
+            if not (each.guarding.guarded or each.device.system or _is_exempt(policy, each.device))
             and (each.facts.seen_by or each.device.attached_by not in local)
         }
 
@@ -64,6 +64,16 @@ class WithoutRule:
         disks = [self._known[dev].own for dev in (device.dev, *device.below) if dev in self._disks]
         lower = {dev for each in disks for dev in each.below}
         return (each for each in disks if each.dev in self._open and each.dev not in lower)
+
+
+def _is_exempt(policy: Policy, device: Device) -> bool:
+    """Tell whether a rule means to leave an unguarded disk open. One for a type, a place or a program does not."""
+    rules = (rule for rule in rules_about_device(policy, device) if match_device(rule, device) is not Answer.NO)
+    for rule in rules:
+        is_narrow = rule.match.fstype or rule.match.target or not rule.match.subject.empty
+        if rule.match.needs_device or (UseKind.MOUNT in rule.on and not is_narrow):
+            return True
+    return False
 
 
 def _is_disk(device: Device, known: Mapping[DevNum, Known]) -> bool:
