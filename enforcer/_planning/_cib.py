@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from enforcer.cluster.manager.pacemaker_configuration import Configuration, Managed
     from enforcer.cluster.manager.pacemaker_state import ClusterState
     from enforcer.storage.disk_access import DiskAccess
+    from enforcer.storage.in_time import InTime
 
 _WITHIN_S = 5.0  # for one label or path
 _ANSWER_S = 30.0
@@ -64,6 +65,14 @@ class Pacemaker:
         return asyncio.run(read_all(_ANSWER_S))
 
 
+@cache
+def _in_time() -> InTime:
+    """One for the whole command, so that it waits only once for each dead disk."""
+    from enforcer.storage.in_time import InTime
+
+    return InTime(_WITHIN_S)
+
+
 def has_program(node: ThisNode, name: str) -> bool:
     """Tell whether a program of Pacemaker is worth a call."""
     return text(mapping(node.status, "cluster"), "view") == "pacemaker" or (node.root / "usr/sbin" / name).exists()
@@ -89,13 +98,11 @@ def resources(node: ThisNode) -> tuple[Managed, ...]:
 
 def devices(node: ThisNode, paths: Iterable[str]) -> Iterator[Device]:
     """Yield those of the devices that exist here. A standby lacks the ones that a resource creates."""
-    from enforcer.storage.in_time import InTime
-
-    in_time = InTime(_WITHIN_S)  # the source of a bind mount may lie on a dead server
-    for path in paths:
+    for path in paths:  # the source of a bind mount may lie on a dead server
         for root in dict.fromkeys((node.root, Path("/"))):  # the agents know of no other root
             with suppress(EnforcerError, TimeoutError):
-                yield in_time.ask(path, partial(find_device.find, path, node.devices, root, wildcards=False))
+                find = partial(find_device.find, path, node.devices, root, wildcards=False)
+                yield _in_time().ask((node.root, path), find)
                 break
 
 
@@ -112,16 +119,15 @@ def named(node: ThisNode, managed: Sequence[Managed], disks: DiskAccess | None =
 def groups_in_labels(node: ThisNode, disks: DiskAccess | None) -> dict[DevNum, str]:
     """Map physical volumes to "vg:NAME". A label in a logical volume is a guest's, and DRBD is not opened."""
     from enforcer.storage.disk_access import DiskAccess
-    from enforcer.storage.in_time import InTime
 
     disks = disks or DiskAccess(root=node.root)
-    in_time = InTime(_WITHIN_S)
     copies = {dev for each in node.devices if each.backing for dev in (each.dev, *each.below)}
     found = {}
     for device in written_by_all.readable(node.devices):
         if device.dev not in copies and not any(name.startswith("vg:") for name in device.aliases):
             try:
-                found[device.dev] = in_time.ask(device.dev, partial(survey.group_in_label, disks, device))
+                read = partial(survey.group_in_label, disks, device)
+                found[device.dev] = _in_time().ask((node.root, device.dev), read)
             except (OSError, EnforcerError):
                 continue  # a generated rule for its group is then skipped as one without a disk
     return found

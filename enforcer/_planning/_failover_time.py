@@ -75,6 +75,7 @@ def _lasts(settings: Settings, device: Device) -> tuple[float, str, str]:
     """Tell how long a lease outlasts its holder, which setting makes it so, and how to shorten that."""
     from enforcer.cluster.sanlock.client import Space
     from enforcer.cluster.sanlock.standstill import STILL_TIMEOUTS
+    from enforcer.policy import spellings
     from enforcer.settings import StoreKind
 
     store, said = settings.store, "a fenced node's leases last for up to"
@@ -86,7 +87,8 @@ def _lasts(settings: Settings, device: Device) -> tuple[float, str, str]:
         )
     luns = {each.lun for each in device.resources}
     names = [{lun}.union(*(pair for pair in (*device.twins, *device.renamed) if lun in pair)) for lun in luns]
-    if all(any(fnmatchcase(name, mask) for name in each for mask in settings.lost.reservation) for each in names):
+    reserved, _ = spellings.masks(tuple(settings.lost.reservation))
+    if all(any(fnmatchcase(name, mask) for name in each for mask in reserved) for each in names):
         lasts_s = STILL_TIMEOUTS * store.io_timeout_s
         return lasts_s, f"{said} {lasts_s:g} s, which is {STILL_TIMEOUTS} times io_timeout", "shorten io_timeout"
     lasts_s = Space(store.cluster, store.device, store.host_id, int(store.io_timeout_s)).dead_after_s

@@ -29,7 +29,7 @@ _SWITCH_OFF = 'give the disks a rule with mode = "off"'
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """Why nothing would start on these devices, once a rule enforces on them."""
+    """Why nothing would start on these devices, once a rule enforces on them. A standby may not know them."""
 
     devices: tuple[Device, ...]
     sentence: str
@@ -51,6 +51,9 @@ class Starts:
         if not self._node.alone or any(each.is_pool and not devices for each, devices in named.items()):
             return  # any disk may be a member of that array or pool, which has an obstacle of its own
         in_cib = Resources(resource for devices in named.values() for each in devices for resource in each.resources)
+        # DRBD is not opened on a standby, so a group that has no device here may lie on any of its volumes.
+        lacks_group = any(each.volume_groups and not devices for each, devices in named.items())
+        candidates = [each for each in self._named.devices if not (lacks_group and each.backing)]
         uses = self._pacemaker.uses()
         me = text(self._node.status, "node")
         uses[me] = uses.get(me, frozenset()) | used_on(self._node)
@@ -59,7 +62,7 @@ class Starts:
             by_lun.setdefault(resource.lun, {}).setdefault(resource, set()).add(name)
         for _, users in sorted(by_lun.items()):
             meet = Resources(users).meet
-            devices = [x for x in self._named.devices if any(map(meet, x.resources)) and self._needs_word(x)]
+            devices = [x for x in candidates if any(map(meet, x.resources)) and self._needs_word(x)]
             if devices:
                 nodes = some(sorted(set[str]().union(*users.values())))
                 said = f"{some(sorted(map(str, users)))} is in use on {nodes}, and no resource of Pacemaker names it"
@@ -76,17 +79,17 @@ class Starts:
             return []
         state = self._pacemaker.state()
         rehearsal = Rehearsal(self._votes(state), state, configuration, self._named, lease_store=not self._node.alone)
-        alike: dict[tuple[str, str], dict[str, list[Device]]] = {}
+        alike: dict[tuple[str, str, bool], dict[str, list[Device]]] = {}
         for resource in resources:
-            told = set[Device]()
+            told, is_hidden = set[Device](), not self._named.of(resource)
             for each in rehearsal.doubted(resource):
                 devices = [x for x in each.devices if x not in told and (each.opinion.objects or self._needs_word(x))]
-                if devices:
+                if devices or (is_hidden and each.opinion.objects):
                     told.update(devices)
-                    words = _why(each, resource.id, state, configuration)
+                    words = *_why(each, resource.id, state, configuration), is_hidden
                     alike.setdefault(words, {}).setdefault(resource.id, []).extend(devices)
         found = []
-        for (why, remedy), failed in alike.items():
+        for (why, remedy, _), failed in alike.items():
             said = f"Pacemaker's resource{'s' * (len(failed) > 1)} {some([*failed])} would not start here{why}"
             found.append(Refusal(tuple(device for devices in failed.values() for device in devices), said, remedy))
         return found

@@ -62,7 +62,7 @@ class Objections:
 
 
 def objections(policy: Policy, node: ThisNode, rule: str = "", disks: DiskAccess | None = None) -> Objections:
-    """Find those against one rule or default, or against all. Only the disks that it decides on are read."""
+    """Find those against one rule or default, or against all. Headers are read only where it decides."""
 
     def is_meant(device: Device) -> bool:
         names = _deciders(policy, device, _facts(node, device, shared=True))
@@ -107,7 +107,11 @@ def _in_cib(policy: Policy, node: ThisNode, disks: DiskAccess | None) -> Objecti
         starts = _starts.Starts(policy, node, _cib.named(node, configuration.managed, disks), _cib.Pacemaker())
         found += [_of_start(policy, node, each) for each in starts.unnamed()]
         try:
-            found += [_of_start(policy, node, each) for each in starts.refused(configuration, but=told)]
+            for refusal in starts.refused(configuration, but=told):
+                if refusal.devices:
+                    found.append(_of_start(policy, node, refusal))
+                else:
+                    doubts.append(f"if a rule enforces on its disks, {refusal.sentence}; {refusal.remedy}")
         except EnforcerError as error:
             doubts.append(f"the starts of Pacemaker's resources were not checked: {error}")
     return Objections(tuple(found), tuple(doubts))

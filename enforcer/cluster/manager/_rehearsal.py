@@ -58,6 +58,8 @@ class Rehearsal:
         return Site(device.dev, device.resources) if device else Site(DevNum(0, number), ())
 
     def _requests(self, resource: Managed) -> Iterator[tuple[Use, list[Device]]]:
+        if resource.is_pool and not self._named.of(resource):
+            yield Use(None, ()), []  # a standby does not know its members
         for group in resource.volume_groups:
             devices = self._named.of_group(group)
             for volume in resource.volumes or (f"{group}/",):

@@ -434,3 +434,26 @@ def test_on_sanlock_a_failover_needs_a_reservation_and_a_short_io_timeout(node, 
 
 def test_the_check_knows_how_long_a_start_waits():
     assert _failover_time.LAST_TRY_S == agreement.LAST_TRY_S
+
+
+def test_a_standby_that_cannot_tell_the_members_of_an_array_warns_of_its_refused_failover(node, cluster):
+    build(node, cluster, "md", active=False)
+    on_etcd(node)
+    node.policy(rule("all", "audit", "*"))
+    cluster.stonith = False
+    assert f"would not start here after {THERE} is switched off" in "".join(node.promote()["warnings"])
+
+
+def test_a_group_on_drbd_holds_up_no_rule_on_the_standby(node, cluster):
+    build(node, cluster, "drbd", active=False)
+    cluster.cib = cib(primitive("vg", "LVM-activate", vgname="shared"), primitive("fs", device="/dev/shared/db"))
+    cluster.used = {THERE: [f"drbd-db_0/lv-{'1' * 32}"]}
+    node.policy(rule("db", "audit", "drbd-db_0") + "multi_attached = true\n")
+    assert why(node) == {}
+
+
+@pytest.mark.parametrize("name", [f"/dev/disk/by-id/{C}", f"3{C[6:]}", f"naa.{C[6:]}"])
+def test_a_reserved_lun_is_known_by_each_spelling(node, cluster, name):
+    cluster.cib = cib(FS)
+    on_sanlock(node.set_up(), name)
+    assert times(node) == []
