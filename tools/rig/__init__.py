@@ -3,6 +3,7 @@
 
 tables.py      the kernel's tables
 gate.py        the gate, which asks the daemon and tells it events
+deadlines.py   the table with the deadline of a real keeper
 uevents.py     the socket of the kernel's uevents
 machine.py     /sys and /proc
 disks.py       the disks, for whatever takes a ``DiskAccess``
