@@ -65,7 +65,7 @@ async def want(url: str, lun: str, signal_file: str = "/") -> None:
     beside = [asyncio.create_task(renewed(session)), asyncio.create_task(fencings.run())]
     if not Path(signal_file).exists():
         print(json.dumps({"reason": "idle"}), flush=True)
-    while not Path(signal_file).exists():
+    while not Path(signal_file).exists():  # noqa: ASYNC110, another process creates it
         await asyncio.sleep(0.1)
     while all(not task.done() for task in beside):
         answer = await wanted(lun, store, fencings)
