@@ -48,7 +48,7 @@ from enforcer.model.roster import Member, Role
 from enforcer.settings import StoreKind
 
 SOURCE = Path(enforcer.__file__).parent
-PAGE = Path(__file__).parents[3] / "docs/promises.md"
+PAGE = Path(__file__).parents[3] / "docs/design.md"
 RECORD = CleanRelease(ResourceId.parse("a/p1"), "node-1", "then", "ext4 1 2 3")
 USE = DoubleUse("node-2", "boot-of-node-2", ResourceId("a"), "sda is mounted", ("node-1",))
 
