@@ -156,6 +156,10 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--rounds", type=_at_least(1), default=volumes.ROUNDS, metavar="N", help=rounds)
     plugs = f"pull the plug so often for each figure of the parts takeover and luns, instead of {reserved.RUNS} times"
     made.add_argument("--plugs", type=_at_least(1), default=reserved.RUNS, metavar="N", help=plugs)
+    stores = f"for the part pacemaker, only these of {', '.join(_pacemaker.STORES)}"
+    made.add_argument(
+        "--stores", nargs="+", choices=_pacemaker.STORES, default=_pacemaker.STORES, metavar="STORE", help=stores
+    )
     return made
 
 
@@ -194,7 +198,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         )
         found |= run.measure()
     if "pacemaker" in parts:
-        found["pacemaker"] = _drawn([*_pacemaker.measure(options.kernel)], "under Pacemaker")
+        found["pacemaker"] = _drawn([*_pacemaker.measure(options.kernel, options.stores)], "under Pacemaker")
     line = json.dumps(found)
     print(line)
     if options.json:
