@@ -55,6 +55,7 @@ from enforcer.cluster.sanlock._disk import Disk
 from enforcer.cluster.sanlock._joining import POLL_S, Joining
 from enforcer.cluster.sanlock._lock import ASK_AGAIN_S, FIRST_PAUSE_S, MOST_PAUSE_S, STATUS, Lock, late
 from enforcer.cluster.sanlock._paths import Paths
+from enforcer.cluster.sanlock._queue import Queue
 from enforcer.cluster.sanlock.area import Image, WrongLeader
 from enforcer.cluster.sanlock.client import SOCKET, HostState, SanlockDaemon, Space
 from enforcer.cluster.sanlock.records import Records
@@ -112,7 +113,7 @@ class SanlockStore:
         self._sure = SureTokens()
         self._last_read = Records()
         self._offered: node_states.Offer | None = None
-        self._turn = asyncio.Lock()
+        self._queue = Queue()
         self._tasks: set[asyncio.Task[Any]] = set()
 
     @property
@@ -379,13 +380,13 @@ class SanlockStore:
 
     async def _quiet_moment(self, end: float) -> Moment | None:
         """Read all records without the lease. None if others write all the while."""
-        async with self._turn:
-            if asyncio.get_running_loop().time() >= end:  # after a stall, the callers that have gone come first
-                raise late("an earlier access to the disk took too long")
-            for attempt in range(5):
-                if found := await self._disk.run(self._disk.read_if_quiet):
-                    return await self._moment(*found)
-                await asyncio.sleep(random.uniform(0, FIRST_PAUSE_S * 2**attempt))
+        return await self._queue.look(self._read_quietly, end)
+
+    async def _read_quietly(self) -> Moment | None:
+        for attempt in range(5):
+            if found := await self._disk.run(self._disk.read_if_quiet):
+                return await self._moment(*found)
+            await asyncio.sleep(random.uniform(0, FIRST_PAUSE_S * 2**attempt))
         return None
 
     async def _change(self, work: Callable[[Moment], tuple[T, Records]], budget_s: float) -> T:
@@ -399,7 +400,7 @@ class SanlockStore:
 
     async def _step(self, work: Callable[[Moment], tuple[T, Records]], end: float, *, always_writes: bool = False) -> T:
         """``work`` under the lease: its answer, and the records that are to be from then on."""
-        async with self._turn:
+        async with self._queue.step():
             for _ in range(_TRIES - 1):
                 try:
                     return await self._try_step(work, end, always_writes)
