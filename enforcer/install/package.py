@@ -32,6 +32,7 @@ from enforcer.model.escape import for_terminal
 from enforcer.model.places import CONTROL_SOCKET
 from enforcer.policy import parse
 from enforcer.settings import _terms
+from enforcer.storage import _unwatched_disk
 from enforcer.ways_out.label import unlabel
 from enforcer.ways_out.leftovers import Leftovers
 
@@ -189,6 +190,7 @@ def remove() -> None:
             ["systemctl", "-q", "--no-reload", "disable", "enforcer-drain", "enforcer-metrics.timer", *DAEMONS]
         )
     _sanlock_name.remove()
+    _unwatched_disk.set_to("")
     with contextlib.suppress(OSError):
         Path(layout.ON_ZFS).unlink(missing_ok=True)
         Path(layout.EARLY).unlink(missing_ok=True)

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from functools import partial
 
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.disks.disk_naming import DiskNaming
@@ -19,6 +20,7 @@ from enforcer.daemon.policies import tell_fstypes
 from enforcer.daemon.rounds.neighbours import recall
 from enforcer.kernel import abi
 from enforcer.settings import StoreKind, ViewKind
+from enforcer.storage import _unwatched_disk
 from enforcer.storage.given_names import find_names
 from enforcer.storage.identity import Identities
 from enforcer.storage.map_memory import MapMemory
@@ -82,6 +84,9 @@ def wired(base: Base, core: Core, naming: DiskNaming) -> Iterator[Disks]:
     hotplug = Hotplug(
         devices, leases.partitions, naming.soon, looked_at=leases.paths.ask_again, uevents=base.start.uevents
     )
+    store = base.settings.store
+    lease_disk = store.device if store.kind is StoreKind.SANLOCK else ""
+    unwatch = partial(asyncio.to_thread, _unwatched_disk.set_to, lease_disk, base.disks.root)
     with closing(hotplug):
         yield Disks(
             hotplug=hotplug,
@@ -90,6 +95,7 @@ def wired(base: Base, core: Core, naming: DiskNaming) -> Iterator[Disks]:
             status=(naming.status,),
             on_kernel_event=(local.hear,),
             on_verdict=(multipathd.hear,),
+            on_start=(unwatch,),
             early_loops=(hotplug.run, naming.run),  # disks come and change while the first round waits for the store
             loops=(back.run, leases.paths.run, multipathd.run, local.run),
         )

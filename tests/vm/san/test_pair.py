@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Iterator
 
@@ -10,7 +11,9 @@ import pytest
 
 from tools.chaos import pair as chaos
 from tools.lab import moves, pace
+from tools.lab.cluster import CHECKOUT
 from tools.lab.ends import KEEPER_KILLED
+from tools.lab.san.array import Volume
 from tools.lab.san.fabric import ISCSI, PORTALS
 from tools.lab.san.initiator import Initiator
 from tools.lab.san.pair import Pair
@@ -74,6 +77,23 @@ def test_ten_moves_in_a_row_need_no_second_try(pair: Pair) -> None:
         assert (done := pair.set_up(node, host_id)).ok, done
     moves.move(Story(pair, print), lambda _: Initiator.device(pair.lun), 10)
     assert not [record for node in pair.nodes for record in pair.records(node) if record.get("effect") == "refuse"]
+
+
+def test_udev_does_not_probe_the_disk_of_the_leases_until_the_package_is_removed(pair: Pair) -> None:
+    node = pair.nodes[0]
+
+    def is_watched(volume: Volume) -> bool:
+        number = f"$(stat -Lc %Hr:%Lr {Initiator.device(volume)})"
+        return node.run(f"sleep 1; udevadm settle; test -L /run/udev/watch/b{number}", 120).ok
+
+    assert is_watched(pair.lease_lun)
+    assert (done := pair.set_up(node, 1)).ok, done
+    pair.ready(node)
+    node.run(f"mkfs.ext4 -qF -E nodiscard {Initiator.device(pair.lun)}", 120, check=True)  # it changes the records
+    pace.until(60, lambda: not is_watched(pair.lease_lun), "udev still watches the disk of the leases")
+    assert is_watched(pair.lun)
+    node.run(f"cd {CHECKOUT}; {sys.executable} -m enforcer.install.package remove", 120, check=True)
+    assert is_watched(pair.lease_lun)
 
 
 def test_a_join_by_the_wwn_waits_for_the_map_and_one_on_a_single_path_is_a_finding(pair: Pair) -> None:

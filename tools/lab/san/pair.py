@@ -56,9 +56,6 @@ class Pair(San):
 
     def _log_in(self, node: Node) -> None:
         initiator = self.initiators[node]
-        # Else udev probes the map anew after each write of the leases, which takes seconds under emulation.
-        name = initiator.device(self.lease_lun).rpartition("/")[2]
-        node.put("/run/udev/rules.d/99-leases.rules", f'ENV{{DM_NAME}}=="{name}", OPTIONS:="nowatch"\n')
         initiator.begin()
         initiator.configure("overrides {\n no_path_retry queue\n}\n")
         for machine in (node, self.array.machine):
