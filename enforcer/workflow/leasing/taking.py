@@ -29,6 +29,7 @@ from enforcer.workflow.disks.path_checks import PathChecks
 from enforcer.workflow.disks.readers import Readers
 from enforcer.workflow.disks.veto_checks import Vetoes
 from enforcer.workflow.leasing._binding import Binding
+from enforcer.workflow.leasing._for_tables import ForTables
 from enforcer.workflow.leasing._grant_checks import GrantChecks
 from enforcer.workflow.leasing._usable import make_usable
 from enforcer.workflow.leasing.foresight import foreseen
@@ -277,6 +278,8 @@ class Taking:
         others = {name: fact for name, fact in need.facts.items() if not is_pool(name) and name != COPY}
         copy = {COPY: "yes"} if self._vetoes.are_copies(wanted) else {}
         facts = {**pools, **self._client.facts, **copy, **others}
+        if isinstance(need.want, ForTables):
+            facts["kind"] = str(UseKind.DM_LOAD)
         claims = self._held.claims(need.device, need.want.mode, need.want.handover)
         claims |= {Claim(pool.resource) for pool in need.pools}
         if need.in_use or not need.takes_over:
@@ -310,7 +313,10 @@ class Taking:
             idle = before is None or anew or self._releases.idle(lease.resource, before)
             reserves = lease.guarantee is Guarantee.RESERVATION
             event = lifecycle.Granted(lease.token, outcome.fresh or anew or before is None, idle, reserves)
+            mapped = before is not None and not before.grip.raw
             actions.update(self._held.happened(lease.resource, event, lease))
+            if isinstance(want, ForTables) and lease.resource in self._held:
+                self._held.note_maps(lease.resource, mapped=mapped)
         return forgetful(outcome) if Action.REFUSE in actions else late
 
     async def _reserve(self, disks: list[Lease], need: Need) -> Denied | None:

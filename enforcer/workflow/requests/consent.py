@@ -8,11 +8,13 @@ request and its device, not for the LUN and not for a while.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from enforcer.cluster.manager.pacemaker_caller import STARTS, caller
 from enforcer.cluster.view import ClusterView, NoCluster, Opinion, Site, Stance, Use
 from enforcer.kernel.abi import AskFlag
 from enforcer.model.clock import boot_ns
@@ -114,3 +116,14 @@ class Consent:
         if denied is None and opinion.objects and opinion.holder:
             return Denied(Standing.ELSEWHERE, opinion.reason, remedy=opinion.remedy)
         return denied
+
+
+async def starting_agent(consent: Consent, request: Request) -> int:
+    """Return the process of the agent that asks while it starts a group which moves as a whole; 0 for other callers."""
+    if isinstance(consent._view, NoCluster):
+        return 0
+    who = await asyncio.to_thread(caller, request.entry.tid)
+    if who.action not in STARTS:
+        return 0
+    opinion = await consent._opinion(request)
+    return who.pid if opinion.stance is Stance.VOUCHES and not opinion.by_volume else 0

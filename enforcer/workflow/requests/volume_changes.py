@@ -5,6 +5,9 @@ LVM opens the disks for writing before it reads the metadata that it will change
 lib/metadata/metadata.c of LVM2, since 2.03.06). So one lease in that open keeps the changes of all nodes apart.
 
 Some commands are content if they can write to one disk. So the first open takes all that the command needs.
+
+Pacemaker's start of a group runs such a command just before it activates the group, which leases the whole disks. That
+command takes them at once. Otherwise the start would get two grants, and join and leave a reservation in between.
 """
 
 from __future__ import annotations
@@ -23,10 +26,12 @@ from enforcer.model.resource import Device, ResourceId
 from enforcer.model.volumes import METADATA, inside, is_change
 from enforcer.storage import guests
 from enforcer.storage.lvm.commands import Command
+from enforcer.workflow.leasing._for_tables import ForTables
 from enforcer.workflow.leasing.sharing import Want
 from enforcer.workflow.requests import callers, volume_words
 from enforcer.workflow.requests.agreement import SOON_POLL_S, SOON_S, Agreement, soon_ns
 from enforcer.workflow.requests.change_words import Refusals, worded
+from enforcer.workflow.requests.consent import starting_agent
 from enforcer.workflow.requests.request import GO_ON, Request
 from enforcer.workflow.requests.volume_uses import LEAVING_NS
 from enforcer.workflow.volumes.needs import Need
@@ -79,11 +84,23 @@ class VolumeChanges:
             return GO_ON
         if not need.known and not command.harmless() and command.name not in _REPAIRS:
             return GO_ON  # no disk tells its volumes; the lease of the whole disk covers those that lie on this one
+        is_plain = need.complete and not takes_disk and not self._parts.devices.alone
+        if is_plain and (agent := await starting_agent(self._agreement.consent, request)):
+            return await self._lease_for_start(request, disk, need, agent)
         verdict = await self._lease(request, disk, command, need)
         if takes_disk and verdict.effect is Effect.PERMIT:
             request.found, request.for_process = replace(request.found, device=disk), False
             return GO_ON
         return verdict
+
+    async def _lease_for_start(self, request: Request, disk: Device, need: Need, agent: int) -> Verdict:
+        """Take the whole disks. They stay with the agent, whose next command loads the tables."""
+        _touch(request, disk, need.disks)
+        request.want, request.for_process = ForTables(counted=1), True
+        try:
+            return await self._agreement.possible(request) or await self._agreement.reach(request)
+        finally:  # a refusal has ended its permit already
+            self._parts.upkeep.start(self._parts.upkeep.keep_permit(request.permit_number, agent))
 
     async def _lease(self, request: Request, disk: Device, command: Command, need: Need) -> Verdict:
         """Take the leases. They stay with the process if it is permitted."""

@@ -164,6 +164,8 @@ class LettingGo:
         if is_pool(resource.lun):
             return all(map(self._is_unused, self._leases.members_of_lease(resource)))
         held = self._leases.of(resource)
+        if held and held.mapped is False and min(held.permits, default=0) < 0:
+            return False  # a process keeps it for the tables of a start: see Request.permit_number
         devices = self._devices.counted_for(resource)
         if any(map(self._leases.uses.seems_used, devices)):
             return False
