@@ -23,7 +23,7 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.model.request_clock import step
 from enforcer.model.resource import Device, ResourceId
-from enforcer.model.volumes import METADATA, inside, is_change
+from enforcer.model.volumes import METADATA, around, inside, is_change, is_volume
 from enforcer.storage import guests
 from enforcer.storage.lvm.commands import Command
 from enforcer.workflow.leasing._for_tables import ForTables
@@ -84,7 +84,7 @@ class VolumeChanges:
             return GO_ON
         if not need.known and not command.harmless() and command.name not in _REPAIRS:
             return GO_ON  # no disk tells its volumes; the lease of the whole disk covers those that lie on this one
-        is_plain = need.complete and not takes_disk and not self._parts.devices.alone
+        is_plain = not takes_disk and self._may_take_whole(need)
         if is_plain and (agent := await starting_agent(self._agreement.consent, request)):
             return await self._lease_for_start(request, disk, need, agent)
         verdict = await self._lease(request, disk, command, need)
@@ -93,13 +93,22 @@ class VolumeChanges:
             return GO_ON
         return verdict
 
+    def _may_take_whole(self, need: Need) -> bool:
+        """True if the whole disks cover all that the command needs, and no map that nobody has compared."""
+        devices = self._parts.devices
+        if devices.alone or not need.complete or any(around(around(each)) not in need.disks for each in need.volumes):
+            return False
+        return not any(is_volume(x) for disk in need.disks for each in devices.on_lun(disk.lun) for x in each.resources)
+
     async def _lease_for_start(self, request: Request, disk: Device, need: Need, agent: int) -> Verdict:
         """Take the whole disks. They stay with the agent, whose next command loads the tables."""
         _touch(request, disk, need.disks)
         request.want, request.for_process = ForTables(counted=1), True
         try:
-            return await self._agreement.possible(request) or await self._agreement.reach(request)
+            verdict = await self._agreement.possible(request)
+            return verdict or await self._agreement.reach(request, partial(self._goes_soon, request, need.key))
         finally:  # a refusal has ended its permit already
+            self._parts.upkeep.start(self._parts.wishes.end(request.number))
             self._parts.upkeep.start(self._parts.upkeep.keep_permit(request.permit_number, agent))
 
     async def _lease(self, request: Request, disk: Device, command: Command, need: Need) -> Verdict:

@@ -8,15 +8,16 @@ from dataclasses import replace
 
 import pytest
 from lab_court import entry, refuses
-from lab_node import OTHER, SECOND, B, run, turn
+from lab_node import MOMENTS, OTHER, SAN, SECOND, B, run, turn
 from lab_view import View
 from lab_volumes import Shared, X, resource
 
 from enforcer.cluster.manager.pacemaker_caller import NOBODY, Caller
 from enforcer.cluster.view import Opinion, Stance
+from enforcer.model.resource import ResourceId
 from enforcer.model.volumes import METADATA, WISHES, inside
 from enforcer.storage import guests
-from enforcer.workflow.requests import callers, consent
+from enforcer.workflow.requests import callers, consent, default_wait, volume_changes
 from enforcer.workflow.volumes import groups, letting_go, upkeep
 
 AGENT = 4711
@@ -101,13 +102,18 @@ def test_the_next_daemon_knows_that_the_lease_covers_the_volumes(start):
     run(scenario())
 
 
-def test_a_map_from_before_the_start_is_still_compared_with_the_group(start):
+def test_a_map_from_before_the_start_is_still_compared_with_the_group_also_by_the_next_daemon(start):
     async def scenario():
         start.activate(X, 100, 8)
         start.written["x"] = 200, 8
-        await start.change()
-        assert B in start.store.ours() and not start.covers_the_volume()
-        start.caller = NOBODY
+        assert (await start.open(SECOND)).token
+        assert not start.covers_the_volume()
+        start.node.count(SECOND, uses=1)
+        start.node.build()
+        await start.node.leases.adopt()
+        await start.settle()
+        assert not start.covers_the_volume()
+        start.caller, start.court.view.opinions = NOBODY, [Opinion(Stance.NO_OBJECTION, "")]
         assert refuses(await start.open(X, number=6))
 
     run(scenario())
@@ -155,8 +161,27 @@ def test_any_other_command_takes_only_the_metadata_and_gives_it_back(start, call
     run(scenario())
 
 
-def test_a_start_is_refused_while_another_node_has_a_volume(start):
+@pytest.mark.parametrize("held", [B, inside(B, METADATA)], ids=["the disk", "the metadata"])
+def test_a_start_under_a_rule_without_a_wait_still_waits_for_the_release_after_the_stop(start, monkeypatch, held):
+    for name, value in MOMENTS.items():
+        monkeypatch.setattr(default_wait, name, value)
+    monkeypatch.setattr(volume_changes, "LEAVING_NS", 60 * 10**9)
+    start.court.rules(replace(SAN, never_waits=True))
+    start.store.hold(held)
+
+    async def scenario():
+        change = asyncio.create_task(start.change())
+        while "acquire" not in start.store.calls and not change.done():  # noqa: ASYNC110, the store has no event
+            await asyncio.sleep(0.01)
+        del start.store.records[held, OTHER.node]
+        assert (await change).token
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("disk", [B, ResourceId("wwn-other")], ids=["this name", "another name"])
+def test_a_start_is_refused_while_another_node_has_a_volume(start, disk):
     start.court.view.opinions = [replace(STARTING, is_for_agent=False)]  # so it does not wait
-    start.store.hold(resource("x"), extents=((100, 8),))
+    start.store.hold(inside(disk, resource("x").path[-1]), extents=((100, 8),))
     verdict = run(start.change())
     assert refuses(verdict) and OTHER.node in verdict.reason and not start.store.ours()
