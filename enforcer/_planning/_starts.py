@@ -52,8 +52,14 @@ class Starts:
             return  # any disk may be a member of that array or pool, which has an obstacle of its own
         in_cib = Resources(resource for devices in named.values() for each in devices for resource in each.resources)
         # DRBD is not opened on a standby, so a group that has no device here may lie on any of its volumes.
+        # A volume that is in use here has none of these groups.
         lacks_group = any(each.volume_groups and not devices for each, devices in named.items())
-        candidates = [each for each in self._named.devices if not (lacks_group and each.backing)]
+        is_used_here = Resources(used_on(self._node)).meet
+        candidates = [
+            each
+            for each in self._named.devices
+            if not (lacks_group and each.backing) or any(map(is_used_here, each.resources))
+        ]
         uses = self._pacemaker.uses()
         me = text(self._node.status, "node")
         uses[me] = uses.get(me, frozenset()) | used_on(self._node)

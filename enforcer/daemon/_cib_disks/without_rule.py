@@ -71,7 +71,7 @@ def _is_exempt(policy: Policy, device: Device) -> bool:
     rules = (rule for rule in rules_about_device(policy, device) if match_device(rule, device) is not Answer.NO)
     for rule in rules:
         is_narrow = rule.match.fstype or rule.match.target or not rule.match.subject.empty
-        if rule.match.needs_device or (UseKind.MOUNT in rule.on and not is_narrow):
+        if not is_narrow and (rule.match.needs_device or UseKind.MOUNT in rule.on):
             return True
     return False
 

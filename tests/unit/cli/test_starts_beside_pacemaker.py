@@ -452,6 +452,14 @@ def test_a_group_on_drbd_holds_up_no_rule_on_the_standby(node, cluster):
     assert why(node) == {}
 
 
+def test_a_volume_of_drbd_that_is_in_use_here_is_found_although_a_group_is_on_another_node(node, cluster):
+    build(node, cluster, "drbd", active=True)
+    cluster.cib = cib(primitive("vg", "LVM-activate", vgname="elsewhere"))
+    node.daemon.replies["who"]["devices"] = [{"resources": ["drbd-db_0"], "uses": 1}]
+    node.policy(rule("db", "audit", "drbd-db_0") + "multi_attached = true\n")
+    assert "no resource of Pacemaker names it" in why(node)["db"]
+
+
 @pytest.mark.parametrize("name", [f"/dev/disk/by-id/{C}", f"3{C[6:]}", f"naa.{C[6:]}"])
 def test_a_reserved_lun_is_known_by_each_spelling(node, cluster, name):
     cluster.cib = cib(FS)

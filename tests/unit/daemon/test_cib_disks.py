@@ -229,4 +229,5 @@ def test_a_disk_that_looks_local_is_named_only_if_something_shows_that_such_disk
 def test_a_rule_that_exempts_one_type_of_filesystem_hides_no_disk(machine):
     exempt = '[[rule]]\nid = "x"\non = ["mount"]\nmode = "off"\n'
     assert named(machine, "sda", exempt + 'match.fstype = "vfat"\n') == [A]
+    assert named(machine, "sda", exempt + 'match.fstype = "vfat"\nmatch.device = "wwn-*"\n') == [A]
     assert named(machine, "sda", exempt + f'match.device = "{A}"\n') == []
