@@ -23,6 +23,7 @@ from shutil import which
 
 from enforcer._control_client import Client
 from enforcer.audit.loose import mapping, mappings, text, texts
+from enforcer.cli import _kubelet_loops
 from enforcer.cli.advice import left_reservation
 from enforcer.cli.arguments import VERBS
 from enforcer.cli.output import Output
@@ -36,6 +37,7 @@ SUMMARY, EXAMPLE, arguments = VERBS["drain"]  # 0.1.0 had them here
 POLL_S = 0.3
 TRY_S = 1.0  # how long one umount is waited for before others have their turn
 _GIVE_UP_S = 20.0  # the daemon waits 15 s for the storage
+_ROOT = Path("/")
 
 #: Filesystems on disks whose superblock has a number of its own. The source of others may be a path that a user has
 #: chosen, and that leads through a file server of his that does not answer.
@@ -60,7 +62,8 @@ def run(options: Namespace, output: Output) -> int:
         if time.monotonic() >= end:
             break
         _end_leases_of_names(data, Client(options.socket, timeout=TRY_S))
-        for command in list(commands(data))[::-1] or [*deactivations(data), *_pool_stops(data)]:
+        unmounts = list(commands(data))[::-1]
+        for command in (*_loop_detaches(data), *(unmounts or [*deactivations(data), *_pool_stops(data)])):
             _advance(command, running, why)
         time.sleep(POLL_S)
     said = list(dict.fromkeys(why.values()))
@@ -143,6 +146,22 @@ def commands(data: Mapping[str, object], root: Path = Path("/")) -> Iterator[Com
         by_fuse = fstype.partition(".")[0] == "fuse" and _IN_DEV.fullmatch(source)  # such as fuse2fs
         if mount.dev in ours or ((fstype in WITHOUT_NUMBER or by_fuse) and _number(source) in ours):
             yield ("umount", "--no-canonicalize", os.fsdecode(mount.target))
+
+
+def _loop_detaches(data: Mapping[str, object]) -> list[Command]:
+    """Only at shutdown: while the node runs on, its kubelet counts on these loop devices, and detaches them itself.
+
+    The kernel detaches one that somebody has open or mounted only after its last use (loop_clr_fd in loop.c).
+    """
+    ours = {text(device, "dev") for device in _leased(data)}
+    loops = [loop for loop, file in _kubelet_loops.of_ended_pods(_ROOT) if _number(file) in ours]
+    return [("losetup", "--detach", loop) for loop in loops] if loops and _is_shutting_down() else []
+
+
+def _is_shutting_down() -> bool:
+    with contextlib.suppress(OSError):
+        return subprocess.run(["systemctl", "is-system-running"], capture_output=True).stdout.strip() == b"stopping"
+    return False
 
 
 def deactivations(data: Mapping[str, object]) -> list[Command]:
