@@ -1,28 +1,31 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells the other nodes that the package is removed, and the administrator which disks that exposes."""
+"""The steps of a removal that concern the store. The administrator learns which disks the removal exposes."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import json
+import os
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from shlex import quote
+from shlex import join, quote
 
 from enforcer.cluster.identity import boot_id, node_name
+from enforcer.cluster.kubernetes import mark
 from enforcer.cluster.machine import Machine
 from enforcer.daemon import detached
 from enforcer.install._leaving import change_in_etcd
+from enforcer.lost.single_instance import is_locked
 from enforcer.model import disk_facts, node_state
 from enforcer.model.errors import EnforcerError, StoreUnavailable
 from enforcer.model.findings import some
 from enforcer.model.lease import Holder
 from enforcer.policy import parse
 from enforcer.policy.engine import Facts, guards
-from enforcer.settings import Settings, StoreKind, membership
+from enforcer.settings import Settings, StoreKind, _terms, membership
 from enforcer.storage.all_devices import all_devices
 
 _LIMIT_S = 10.0
@@ -43,6 +46,33 @@ def announce(chosen: Settings, root: Path = Path("/")) -> Iterator[str]:
     except Exception as error:  # no fault of a store may keep the package for ever
         yield f"the other nodes were not notified ({str(error) or 'no answer'}), so they only call this node silent"
     yield f"take the shared disks from this node, and then run on another one: enforcer node retire {quote(name)}"
+
+
+def forget_renewals(chosen: Settings) -> str:
+    """Delete both copies of the Kubernetes mark, or return a sentence that says why they stay. Raises nothing.
+
+    With the mark, a later installation would take a new, empty store for a restored copy, and stop all grants.
+    """
+    run_dir = Path(chosen.paths.run_dir)
+    copies = [run_dir / mark.FILE, Path(chosen.paths.state_dir, mark.FILE)]
+    if not any(map(os.path.lexists, copies)):
+        return ""
+    terms = _terms.read(run_dir)
+    if is_locked(run_dir / "keeper.lock"):
+        why = "enforcer-keeper still runs"
+    elif terms and _terms.may_hold_leases(run_dir, terms.store):  # after a detach, the kernel knows of none
+        why = "it may still hold leases"
+    else:
+        try:
+            for copy in copies:
+                copy.unlink(missing_ok=True)
+            return ""
+        except OSError as error:
+            why = str(error)
+    return (
+        f"this node remembers its last renewal in Kubernetes ({why}); "
+        f"if you delete the manifest, run here before the next installation: {join(['rm', '-f', *map(str, copies)])}"
+    )
 
 
 def exposed(chosen: Settings, root: Path) -> str:

@@ -171,6 +171,14 @@ def _announce(chosen: settings.Settings) -> None:
         _say(for_terminal(sentence, 4096))
 
 
+def _leave_kubernetes(chosen: settings.Settings) -> None:
+    from enforcer.install._removal import forget_renewals
+
+    # In this order: if the settings have a mistake, only the mark tells that this node may have a label.
+    for sentence in filter(None, (unlabel(chosen), forget_renewals(chosen))):
+        _say(for_terminal(sentence, 4096))
+
+
 def _refuse_leases(uses: Uses) -> None:
     if uses.exist():
         hint = f"{start_advice()} && enforcer drain; or boot with enforcer=off"
@@ -183,8 +191,7 @@ def remove() -> None:
         _end_enforcement()
     if switch.turn_off(Path("/")):
         _say("the hold is off: from the next boot on, udev starts every stack that this node sees")
-    if labelled := unlabel(settings.for_repair()):
-        _say(labelled)
+    _leave_kubernetes(settings.for_repair())
     with contextlib.suppress(FileNotFoundError):
         subprocess.call(
             ["systemctl", "-q", "--no-reload", "disable", "enforcer-drain", "enforcer-metrics.timer", *DAEMONS]

@@ -105,6 +105,14 @@ MUTANTS = (
         f"{TESTS}_priority.py::test_every_request_of_a_renewal_has_the_level_of_the_kubelets_lease",
     ),
     Mutant(
+        "removal-forgets-under-a-lease",
+        "A node that may still hold a lease notices a restore after its removal too.",
+        "enforcer/install/_removal.py",
+        "elif terms and _terms.may_hold_leases(run_dir, terms.store):",
+        "elif False:",
+        f"{TESTS}_removal.py::test_a_detach_keeps_them_and_so_does_a_removal_that_leaves_a_lease_behind",
+    ),
+    Mutant(
         "reboot-forgets-the-mark",
         "A node notices a restore after its reboot too.",
         f"{CODE}/session.py",
