@@ -22,6 +22,7 @@ from enforcer.model.escape import for_terminal
 _T = TypeVar("_T")
 VERSION = 1
 FINALIZER = f"{GROUP}/held"
+NO_BACKUP = "velero.io/exclude-from-backup"  # see ``_backups.py``
 _HASHED = "0--"
 _PART = r"[a-z0-9](?:[-a-z0-9]*[a-z0-9])?"
 _NAME = re.compile(rf"{_PART}(?:\.{_PART})*")  # RFC 1123, as the API server wants it
@@ -170,6 +171,7 @@ class Objects:
 
     def _whole(self, of: str, metadata: Json, spec: Json) -> Json:
         filled = {key: value for key, value in spec.items() if value} | {"v": VERSION, self._key: of}
+        metadata = metadata | {"labels": metadata.get("labels", {}) | {NO_BACKUP: "true"}}
         return {"apiVersion": f"{GROUP}/v1", "kind": self._kind, "metadata": metadata, "spec": filled}
 
     def _read(self, found: Json) -> Stored:

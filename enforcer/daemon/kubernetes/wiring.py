@@ -23,6 +23,7 @@ def wire(base: Base, core: Core) -> Kubernetes:
     """With another store, nothing is wired or loaded."""
     if base.settings.store.kind is not StoreKind.KUBERNETES or membership.obstacle(base.settings):
         return Kubernetes()
+    from enforcer.cluster.kubernetes import _backups
     from enforcer.cluster.kubernetes.events import Events
     from enforcer.cluster.kubernetes.pods import Pods
     from enforcer.cluster.kubernetes.store import KubernetesStore
@@ -63,5 +64,13 @@ def wire(base: Base, core: Core) -> Kubernetes:
             stage.recognise, stage.share, replays.judge, join=writers.join, load=maps.load, probe=stage.probe
         ),
         on_verdict=(events.hear, refused.hear, claims.hear),
-        loops=(labelling.run, events.run, refused.run, claims.run, keep_up, writers.run),
+        loops=(
+            labelling.run,
+            events.run,
+            refused.run,
+            claims.run,
+            keep_up,
+            writers.run,
+            partial(_backups.run, store.api),
+        ),
     )

@@ -136,10 +136,10 @@ class BlockNode:
             await asyncio.wait([task])
 
 
-def released_source(cluster):
-    """Unpack the code and the manifest of dd9a9d6e, once for each test."""
-    place = cluster.where / "dd9a9d6e"
-    for archive in () if place.exists() else V0_2B.place.glob("source-*.tar.xz"):
+def released_source(cluster, version=V0_2B):
+    """Unpack the code and the manifest of a released version, once for each test."""
+    place = cluster.where / f"source-{version}"
+    for archive in () if place.exists() else version.place.glob("source-*.tar.xz"):
         with tarfile.open(archive) as packed:
             for member in packed:
                 if member.name.startswith(("enforcer/", "tools/shipped/kubernetes/")):
@@ -149,9 +149,9 @@ def released_source(cluster):
 
 
 @asynccontextmanager
-async def released_node(cluster, name, ttl_s=600):
-    """Start a process of dd9a9d6e. The result asks it a question of released_kubernetes_node.py."""
-    code = released_source(cluster)
+async def released_node(cluster, name, ttl_s=600, version=V0_2B):
+    """Start a process of that version. The result asks it a question of released_kubernetes_node.py."""
+    code = released_source(cluster, version)
     program = Path(__file__).parents[1] / "released_kubernetes_node.py"
     access = cluster.access_of(name)
     process = await asyncio.create_subprocess_exec(

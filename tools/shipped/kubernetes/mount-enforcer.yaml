@@ -152,6 +152,8 @@ spec:
       expression: request.userInfo.username.substring(size('system:node:'))
     - name: old
       expression: "oldObject == null ? dyn({}) : oldObject.spec"
+    - name: labels
+      expression: "oldObject != null && has(oldObject.metadata.labels) ? oldObject.metadata.labels : dyn({})"
   validations:
     - message: a node writes only leases in its own name; [node] name in enforcer.toml must be that of its kubelet
       expression: >-
@@ -167,8 +169,15 @@ spec:
       expression: >-
         request.kind.kind != 'NodeSession' || object.metadata.name == variables.me || !has(variables.old.fenced) ||
         (has(object.spec.fenced) && variables.old.fenced.all(boot, boot in object.spec.fenced))
+    # Any node may add the label that keeps a record out of Velero's backups.
     - message: a node publishes only its own disks; [node] name in enforcer.toml must be that of its kubelet
-      expression: request.kind.kind != 'NodeDisk' || object.metadata.name == variables.me
+      expression: >-
+        request.kind.kind != 'NodeDisk' || object.metadata.name == variables.me ||
+        (oldObject != null && object.spec == oldObject.spec &&
+          object.metadata.?finalizers.orValue([]) == oldObject.metadata.?finalizers.orValue([]) &&
+          object.metadata.?labels[?'velero.io/exclude-from-backup'].orValue('') == 'true' &&
+          size(object.metadata.labels) == size(variables.labels) + 1 &&
+          variables.labels.all(key, object.metadata.labels[?key] == variables.labels[?key]))
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
