@@ -11,6 +11,7 @@ import asyncio
 import json
 import random
 import re
+import ssl
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
@@ -36,6 +37,11 @@ MOST_IDLE = 4
 PAGE = 100  # objects in one answer to a long list
 APPLY = "apply the manifest mount-enforcer.yaml with kubectl"
 LOOK = "kubectl get --raw /readyz; enforcer doctor"
+EXEMPTION = f"request.resource.group != '{GROUP}'"
+EXEMPT = f"exempt the lease store by a matchCondition of that webhook: {EXEMPTION}"
+# Reads pass no webhook, so the server still calls itself ready.
+WEBHOOK = f"if only writes hang, an admission webhook for all resources is the likely cause; {EXEMPT}"
+_ROTATED = "if the cluster's certificate authority was rotated, run enforcer setup --kubernetes again"
 
 Json = dict[str, Any]
 _WHO = "/apis/authentication.k8s.io/v1/selfsubjectreviews"
@@ -122,7 +128,8 @@ class Api:
                 what = f"{source} gave no credential within {within_s:.2g} s"
                 raise StoreUnavailable(what, hint=exec_plugin.SEE) from None
             how = "is overloaded (429), and did not serve this node" if status == 429 else "did not answer"
-            raise StoreUnavailable(f"the API server {how} within {within_s:.2g} s", hint=LOOK) from None
+            hint = f"{LOOK}; {WEBHOOK}" if status != 429 and method != "GET" and path.startswith(ROOT) else LOOK
+            raise StoreUnavailable(f"the API server {how} within {within_s:.2g} s", hint=hint) from None
         answer = _parsed(raw)
         if status < 300 and isinstance(answer.get("metadata"), dict):
             return answer
@@ -163,7 +170,7 @@ class Api:
         headers = _PATCH_HEADERS if method == "PATCH" else _HEADERS
         if credential.token:
             headers = headers | {"Authorization": f"Bearer {credential.token}"}
-        context, troubles = await tls.context(), list[str]()
+        context, troubles, hint = await tls.context(), list[str](), LOOK
         while len(troubles) < len(self._endpoints):
             at, epoch, answered = self._at, (tls, tls.generation), False
             endpoint, line = self._endpoints[at], self._take_idle(epoch)
@@ -180,6 +187,7 @@ class Api:
                 if line is None or not line.answered:  # else the server has only closed an idle connection
                     why, _ = tls.explain(error) or (_words(error), "")
                     troubles.append(f"{endpoint}: {why}")
+                    hint = f"{_ROTATED}; else {LOOK}" if isinstance(error, ssl.SSLCertVerificationError) else hint
             finally:
                 if line is not None and line.reusable and len(self._idle) < MOST_IDLE:
                     self._idle.append((line, asyncio.get_running_loop().time()))
@@ -187,7 +195,7 @@ class Api:
                     line.abort()
                 if not answered:
                     self._leave(at)
-        raise StoreUnavailable(f"the API server cannot be reached: {'; '.join(troubles)}", hint=LOOK)
+        raise StoreUnavailable(f"the API server cannot be reached: {'; '.join(troubles)}", hint=hint)
 
     def _take_idle(self, epoch: object) -> Connection | None:
         """The server checks the certificate at each request, so a connection ends when that is renewed."""
@@ -282,4 +290,6 @@ def _refusal(status: int, answer: Json, path: str) -> StoreUnavailable:
         return StoreUnavailable("somebody has deleted the kind DiskLease, and held leases delay that", hint=hint)
     expired = "see whether the kubelet's certificate or token has expired; enforcer setup --kubernetes copies a new one"
     hints = {401: expired, 403: APPLY, 405: APPLY, 422: "enforcer doctor"}
-    return StoreUnavailable(f"the API server says {status}: {said}", hint=hints.get(status, LOOK))
+    by_webhook = path.startswith(ROOT) and re.search("(?:calling|admission) webhook", said)
+    hint = EXEMPT if by_webhook else hints.get(status, LOOK)
+    return StoreUnavailable(f"the API server says {status}: {said}", hint=hint)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
+from enforcer.cluster.kubernetes.api import WEBHOOK
 from enforcer.cluster.kubernetes.mark import Mark, read_mark
 from enforcer.cluster.kubernetes.own_record import OwnRecord
 from enforcer.cluster.kubernetes.records import NodeSession, StoreState
@@ -87,7 +88,7 @@ class Standing:
         if found is not None and self._me.boot_id in found.fenced:
             raise LeaseLost("this boot of this node was confirmed fenced", hint="reboot this node")
         if self._facts() is None:
-            raise SessionMissing(NO_SESSION, hint=KEEPER)
+            raise SessionMissing(NO_SESSION, hint=f"{KEEPER}; {WEBHOOK}")
         if found is None or found.holder != self._me:
             raise SessionEnded(NO_SESSION, hint=KEEPER)
         return state

@@ -13,7 +13,7 @@ from enforcer.cluster.board import DoubleUse
 from enforcer.cluster.claims import check_fence, fence_command
 from enforcer.cluster.kubernetes import node_label
 from enforcer.cluster.kubernetes.absences import Absences
-from enforcer.cluster.kubernetes.api import LOOK, Api
+from enforcer.cluster.kubernetes.api import LOOK, WEBHOOK, Api
 from enforcer.cluster.kubernetes.disk_leases import DiskLeases
 from enforcer.cluster.kubernetes.grants import Grants
 from enforcer.cluster.kubernetes.looks import Look, Looks
@@ -95,9 +95,10 @@ class KubernetesStore:
         except TimeoutError:
             self._looks.sweep_soon()
             if self._grants.waits and (why := self.joining):
-                return Denied(Standing.UNKNOWN, why, remedy="try again", joining=True)
+                remedy = "try again" if self.standing.reached_since_ns() else f"try again; {WEBHOOK}"
+                return Denied(Standing.UNKNOWN, why, remedy=remedy, joining=True)
             reason = f"the lease store did not answer: no decision within {budget_s:.1f} s"
-            return Denied(Standing.UNKNOWN, reason, remedy=LOOK)
+            return Denied(Standing.UNKNOWN, reason, remedy=f"{LOOK}; {WEBHOOK}")
         except EnforcerError as error:
             self._looks.sweep_soon()
             return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
