@@ -28,12 +28,13 @@ WAYS = {"package": partial(package.main, ["remove"]), "chart": Host(Root(Path("/
 
 @pytest.fixture
 def node(kubernetes, tmp_path_factory, monkeypatch):
-    """It has a volume mounted. Nothing of this machine is touched: there is no systemctl, and all files are its own."""
+    """It has a volume mounted. This machine is not touched: systemctl does nothing, and all files are its own."""
     with Node(kubernetes.plane, "node-1", tmp_path_factory.mktemp("n"), ttl_s=TTL_S) as made:
         made.boot().attach(1)
         assert made.mount(1, within_s=60) == ""
         monkeypatch.setattr(settings, "DEFAULT_PATH", str(made.place / "enforcer.toml"))
-        monkeypatch.setenv("PATH", str(made.place))
+        (made.place / "systemctl").symlink_to("/bin/true")
+        monkeypatch.setenv("PATH", str(made.place), prepend=":")
         monkeypatch.setattr(package, "has_systemd", lambda: False)
         monkeypatch.setattr(package, "_ENABLED", made.place)
         for name in ("EARLY", "ON_ZFS"):

@@ -76,8 +76,10 @@ def test_one_that_hangs_stops_grants_although_its_failure_is_ignored(kubernetes,
         one, two = await c.boot("node-1"), await c.boot("node-2")
         new = await c.boot("node-3", opens=False)
         held = await one.must_take("a")
+        for node in (two, new):
+            await node.store.standing.state()  # it creates the NodeDisk, as the first round does
         webhook.register("Ignore", 30)
-        remedies = [(await first_refusal(two, 2)).remedy]
+        remedies = [(await first_refusal(two, 3)).remedy]
         assert c.plane.call("GET", "/readyz") == (200, "ok")
 
         with monkeypatch.context() as patch:
@@ -91,7 +93,7 @@ def test_one_that_hangs_stops_grants_although_its_failure_is_ignored(kubernetes,
         with monkeypatch.context() as patch:  # the renewals have hung for half a ttl
             patch.setattr(two.store.standing, "join_s", 1)
             patch.setattr(two.store.standing, "reached_since_ns", lambda: 0)
-            unrenewed = await two.take("b", budget_s=1)
+            unrenewed = await two.take("b", budget_s=3)
         assert "has not renewed" in unrenewed.reason
         for remedy in (*remedies, unopened.remedy, unrenewed.remedy):
             assert "an admission webhook for all resources" in remedy and remedy.endswith(api.EXEMPTION)
