@@ -104,6 +104,12 @@ class KubernetesCluster(Cluster):
         taints = [{"key": TAINT, "value": "nodeshutdown", "effect": "NoExecute"}] * tainted
         self.admin("PATCH", f"/api/v1/nodes/{node}", {"spec": {"taints": taints}})
 
+    def register(self, node, boot_id, system_uuid=""):
+        """Report a machine in its Node, as a kubelet does. Create the Node if there is none."""
+        self.plane.call("POST", "/api/v1/nodes", {"metadata": {"name": node}})
+        info = {"bootID": boot_id, "systemUUID": system_uuid}
+        self.admin("PATCH", f"/api/v1/nodes/{node}/status", {"status": {"nodeInfo": info}})
+
     def wait_for_cache(self, *kinds):
         """Wait until the server's memory has these kinds, or the sessions and the Nodes, as etcd has them."""
 

@@ -6,8 +6,8 @@ kind           spec; each also has ``v`` and ``nonce``, and an empty field is le
 =============  ========================================================================================================
 DiskLease      disk; holders: node -> leases (path, boot, session, mode, token, since, facts, extents?, handover?);
                clean: see ``cleans.py``; shown: the columns of kubectl
-NodeSession    node; its keeper writes boot, session, after, ttl, beat, renewed, sawTaint;
-               other nodes write fenced (boot -> by, at), unheard, retired
+NodeSession    node; its keeper writes boot, session, after, ttl, beat, renewed, sawTaint, machine (boot -> UUID);
+               other nodes write fenced (boot -> by, at), untainted (beat, renewed), unheard, retired
 NodeDisk       node; boot, session, luns, policy: what it publishes; shared, tells: see ``neighbours.py``;
                stances, knows, misses: see ``stances.py``;
                uses: see ``cluster/board.py``; copies: disk -> its leases; report: stop, boot, highest, knows;
@@ -146,10 +146,11 @@ class NodeSession:
     beat: int
     renewed: str
     ttl_s: int
-    saw_taint: bool
+    saw_taint: bool  # at its last renewal, and nobody has seen the Node without the taint since
     fenced: Mapping[str, str]  # boot id -> when it was recorded
     unheard: str  # the id of the stop after which it has not reported
     retired: bool
+    _system_uuid: str = ""
 
     @classmethod
     def read(cls, stored: Stored) -> NodeSession:
@@ -161,11 +162,22 @@ class NodeSession:
                 number(get("beat", 0)),
                 text(get("renewed", "")),
                 number(get("ttl", 0)),
-                bool(get("sawTaint")),
+                bool(get("sawTaint")) and get("untainted") != last_renewal(stored),
                 {boot: text(fact["at"]) for boot, fact in get("fenced", {}).items()},
                 text(get("unheard", "")),
                 bool(get("retired")),
+                text(get("machine", {}).get(get("boot", ""), "")),
             )
+
+
+def last_renewal(session: Stored) -> Json:
+    """Name a session's last renewal. A field with this value is void after the next one, also of an older keeper."""
+    return {key: session.spec.get(key) for key in ("beat", "renewed") if key in session.spec}
+
+
+def system_uuid(session: NodeSession) -> str:
+    """Return the UUID of the machine of its last boot; "" if that is unknown."""
+    return session._system_uuid
 
 
 @dataclass(frozen=True, slots=True)

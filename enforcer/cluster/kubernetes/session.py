@@ -19,10 +19,11 @@ from pathlib import Path
 from enforcer.cluster._boot_names import former_names
 from enforcer.cluster.etcd.records import MOST_AFTER, utc_now
 from enforcer.cluster.kubernetes import ring
+from enforcer.cluster.kubernetes._node_info import node_info
 from enforcer.cluster.kubernetes.api import Api
 from enforcer.cluster.kubernetes.mark import Mark, read_mark, write_mark
-from enforcer.cluster.kubernetes.records import NodeSession
-from enforcer.cluster.kubernetes.sessions import Sessions
+from enforcer.cluster.kubernetes.records import NodeSession, system_uuid
+from enforcer.cluster.kubernetes.sessions import Sessions, has_taint, node_path
 from enforcer.cluster.kubernetes.stops import Stops
 from enforcer.cluster.session import SessionFacts
 from enforcer.model.clock import boot_ns
@@ -51,6 +52,9 @@ class KubernetesSession:
         self._began_ns = boot_ns()
         self._last: NodeSession | None = None
         self._saving: asyncio.Task[None] | None = None
+        self._api = api
+        self._system_uuid = ""  # as the Node has shown it beside our boot id
+        self._claim_ends_ns = 0  # a ttl after the Node may last have had our boot id
 
     @property
     def deadline_ns(self) -> int:
@@ -60,24 +64,24 @@ class KubernetesSession:
     async def open(self) -> SessionFacts:
         """Begin to renew. The session of another boot must stand still first.
 
-        Raises BadConfiguration if somebody renews that, LeaseLost if this boot is fenced, and StoreUnavailable.
+        Raises BadConfiguration if somebody renews that and the Node is not this machine's, LeaseLost if this boot is
+        fenced, and StoreUnavailable.
         """
         self._mark = self._mark if self._mark.owner else await asyncio.to_thread(self._recall)
         for name in former_names(self._run_dir):
             if former := await self._sessions.get(name, lenient=True):
                 self._check_unfenced(former)
-        first = 0
+        first, look_s = 0, self._deadlines.ttl_s / 4
         while True:
             found = await self._read()
             if found.holder.boot_id != self.holder.boot_id and self._sessions.left_s(found) > self._spared_s(found):
                 first = first or found.beat
+                if found.beat > first:
+                    await self._look_at_node(look_s)
                 if found.beat > first + 1:  # one renewal may have been on its way
-                    raise BadConfiguration(
-                        f"two nodes use the name {self.holder.node!r}: boot id {found.holder.boot_id} keeps it alive",
-                        hint="give every node a name of its own, or stop the other one",
-                    )
+                    raise self._name_taken(found)
                 await asyncio.sleep(POLL_S)
-            elif done := await self._beat(found, self._deadlines.ttl_s / 4):
+            elif done := await self._beat(found, await self._look_at_node(look_s)):
                 self.facts = SessionFacts(0, done.beat, done.ttl_s)
                 return self.facts
 
@@ -86,8 +90,9 @@ class KubernetesSession:
         try:
             async with asyncio.timeout(budget_s):
                 found = self._last or await self._read()
+                saw_taint = await self._look_at_node(budget_s / 2)
                 while self.facts is not None and found.holder == self.holder:
-                    if await self._beat(found, budget_s / 2):
+                    if await self._beat(found, saw_taint):
                         return
                     found = await self._read()
             raise LeaseLost("the node's record in the lease store is gone or not ours any more")
@@ -96,6 +101,13 @@ class KubernetesSession:
         except LeaseLost:
             self.facts = None
             raise
+
+    def _name_taken(self, found: NodeSession) -> BadConfiguration | StoreUnavailable:
+        """A replacement tries again. Two kubelets take turns at their Node, so one look does not end its claim."""
+        what = f"two nodes use the name {self.holder.node!r}: boot id {found.holder.boot_id} keeps it alive"
+        if boot_ns() < self._claim_ends_ns:
+            return StoreUnavailable(f"{what}; this one joins when that machine has stopped")
+        return BadConfiguration(what, hint="give every node a name of its own, or stop the other one")
 
     def _spared_s(self, found: NodeSession) -> float:
         """After a reboot, pods need not wait for a whole ttl, if the last renewal is proven to be this machine's."""
@@ -120,11 +132,22 @@ class KubernetesSession:
                 hint="reboot this node",
             )
 
-    async def _beat(self, found: NodeSession, taint_s: float) -> NodeSession | None:
-        me, saw_taint = self.holder, True  # in doubt, no taint fences this boot
+    async def _look_at_node(self, limit_s: float) -> bool:
+        """Note whose machine the Node is. True if it has the taint, and in doubt, so that none fences this boot."""
+        me, saw_taint, may_be_ours = self.holder, True, True
         with contextlib.suppress(StoreUnavailable, TimeoutError):
-            async with asyncio.timeout(taint_s):
-                saw_taint = await self._sessions.tainted(me.node)
+            async with asyncio.timeout(limit_s):
+                found = await self._api.get(node_path(me.node))
+            info, saw_taint = node_info(me.node, found), has_taint(me.node, found)
+            if may_be_ours := info.boot_id == me.boot_id:
+                self._system_uuid = info.system_uuid or self._system_uuid
+        if may_be_ours:
+            self._claim_ends_ns = boot_ns() + int(self._deadlines.ttl_s * 1e9)
+        return saw_taint
+
+    async def _beat(self, found: NodeSession, saw_taint: bool) -> NodeSession | None:
+        me = self.holder
+        uuid = self._system_uuid or (system_uuid(found) if found.holder.boot_id == me.boot_id else "")
         after = me.after if me.after is not None else (found.holder.boot_id, *(found.holder.after or ()))
         sent_ns = boot_ns()
         done = self._last = await self._sessions.change(
@@ -137,7 +160,8 @@ class KubernetesSession:
             beat=found.beat + 1,
             renewed=utc_now(),
             sawTaint=saw_taint,
-            **dict.fromkeys(("unheard", "retired")),
+            machine=uuid and {me.boot_id: uuid},
+            **dict.fromkeys(("untainted", "unheard", "retired")),
         )
         if done is not None:
             self._renewed_ns = self._deadlines.renewed_ns(self._renewed_ns, sent_ns, boot_ns())

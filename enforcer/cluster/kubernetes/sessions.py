@@ -4,9 +4,11 @@
 No session expires in the store. A node is gone when this process has seen its renewals stand still for their ttl, on
 its own boot clock. So a process that has only begun to watch a node calls it live.
 
-**The taint** becomes a fencing fact about a node's last boot, if that boot is gone and its last renewal did not see the
-taint. So a forgotten taint does not fence the next boot, nor a node that ran on under it. A deleted Node proves
-nothing. The fact is written into the session's own object, so of a fact and a renewal only one can win.
+**The taint** becomes a fencing fact about a node's last boot, if that boot is gone, and its own machine has a taint
+that is newer than its last renewal. So a forgotten taint does not fence the next boot, nor a node that ran on under it.
+If that renewal saw a taint, a later one counts once somebody has recorded the Node without any. No clocks are compared.
+A deleted Node proves nothing. Each fact is written into the session's own object, so of a fact and a renewal only one
+can win.
 A node looks for the taint of a neighbour and of whoever is in its way. ``taints.py`` watches all the others.
 """
 
@@ -21,9 +23,10 @@ from dataclasses import replace
 from enforcer.cluster.claims import Witness
 from enforcer.cluster.etcd.records import utc_now
 from enforcer.cluster.kubernetes import ring
+from enforcer.cluster.kubernetes._node_info import node_info
 from enforcer.cluster.kubernetes.api import Api, Json
 from enforcer.cluster.kubernetes.objects import Objects, Stored, name_of, reading
-from enforcer.cluster.kubernetes.records import NodeSession
+from enforcer.cluster.kubernetes.records import NodeSession, last_renewal, system_uuid
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import margin_s
 from enforcer.model.errors import StoreUnavailable
@@ -106,15 +109,19 @@ class Sessions:
         return self.known(nodes)
 
     async def heed_taints(self, nodes: Iterable[str]) -> None:
-        """Make fencing facts of the taints of those nodes that were gone at the last read."""
+        """Make fencing facts of the taints of those nodes that were gone at the last read, and note removed ones."""
         for session in [self._last[node][0] for node in nodes if node in self._last]:
             node, boot_id = session.holder.node, session.holder.boot_id
             settled = not boot_id or boot_id in session.fenced or (node, boot_id) == (self._me.node, self._me.boot_id)
-            if settled or session.saw_taint or self.left_s(session) or not await self.tainted(node):
+            if settled or (self.left_s(session) and not session.saw_taint):
                 continue
-            if await self.fence(session, boot_id, f"the taint {TAINT}"):
+            if not is_news(session, await self._api.get(node_path(node))):
+                continue
+            if session.saw_taint:
+                done = await self.change(session, untainted=last_renewal(session.stored))
+            elif done := await self.fence(session, boot_id, f"the taint {TAINT}"):
                 log.warning("boot %s of %s is gone and has the taint %s: it counts as fenced", boot_id, node, TAINT)
-            else:
+            if not done:
                 await self.get(node)
 
     def known(self, nodes: Iterable[str]) -> Witness:
@@ -158,6 +165,13 @@ def has_taint(node: str, found: Json | None) -> bool:
     """Tell whether a Node exists and has the taint. Raises StoreUnavailable."""
     with reading("Node", node):
         return any(taint["key"] == TAINT for taint in (found or {}).get("spec", {}).get("taints") or ())
+
+
+def is_news(session: NodeSession, found: Json | None) -> bool:
+    """True if the taint of this boot's machine has come or gone since its last renewal. Raises StoreUnavailable."""
+    node = session.holder.node
+    uuids = {system_uuid(session), node_info(node, found).system_uuid} - {""}
+    return found is not None and len(uuids) < 2 and has_taint(node, found) != session.saw_taint
 
 
 def _renewal(session: NodeSession) -> tuple[int, str]:

@@ -5,9 +5,9 @@ Operators remove the taint, or the Node, once the old pods are gone. So each nod
 it on the ring, up to the first that renews and watches too. Dead nodes, older versions and nodes without a daemon do
 not end that stretch. So every session has one watcher as long as any node watches, and a death wakes only that one.
 
-A quiet node reads a few sessions and one Node in each quarter of a ttl. While a ward is silent or tainted, it reads in
-each round. It records the fencing when it has seen the taint for the ward's ttl, under the conditions of
-``sessions.py``. All times are of this node's boot clock.
+A quiet node reads a few sessions in each quarter of a ttl. While a ward is silent or has renewed under a taint, it
+reads them and the ward's Node in each round. It records a taint at first sight, under the conditions of
+``sessions.py``, because an operator may leave it for only a few seconds. All times are of this node's boot clock.
 
 A ward is *settled* when no taint can free anything. Then nobody reads it until it renews again.
 
@@ -26,9 +26,9 @@ from enforcer.cluster.kubernetes import ring
 from enforcer.cluster.kubernetes.api import Api
 from enforcer.cluster.kubernetes.disk_leases import DiskLeases
 from enforcer.cluster.kubernetes.records import NodeSession
-from enforcer.cluster.kubernetes.sessions import Sessions, has_taint, node_path
+from enforcer.cluster.kubernetes.sessions import Sessions, is_news, node_path
 from enforcer.model.clock import boot_ns
-from enforcer.model.deadlines import SECOND_NS, margin_s
+from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Holder
 
@@ -50,7 +50,7 @@ class Taints:
         self._pause_ns = int(ttl_s / LOOKS_IN_TTL * SECOND_NS)
         self._run_dir = run_dir
         self._within = ring.WHOLE >> 12  # it widens, so that no start lists a large cluster
-        self._tainted_ns: dict[str, int] = {}  # ward -> since when each look has shown its taint
+        self._has_suspects = False  # at the last look that got its list
         self._next_ns = 0
         self._trouble = ""
         self._turn = asyncio.Lock()  # the metrics look too
@@ -72,20 +72,17 @@ class Taints:
             if not self._trouble:
                 log.warning("the taints of other nodes are not watched: %s", error)
             self._trouble = str(error)
-            urgent = bool(self._tainted_ns)
+            urgent = self._has_suspects
         self._next_ns = 0 if urgent else boot_ns() + self._pause_ns
 
     async def _look(self, *, sweeps: bool) -> bool:
         """Return True if the next round must look again."""
-        wards = await self._wards()
-        heeded = [ward for ward in wards if ward is wards[0] or self._is_silent(ward) or not _is_open(ward)]
-        nodes = {ward.holder.node for ward in heeded}
-        self._tainted_ns = {node: since_ns for node, since_ns in self._tainted_ns.items() if node in nodes}
-        urgent = any(map(self._is_silent, heeded))
+        heeded = [ward for ward in await self._wards() if self._is_suspect(ward) or not _is_open(ward)]
+        self._has_suspects = any(map(self._is_suspect, heeded))
         for ward in heeded:
             if await self._heed(ward, sweeps=sweeps) and await self._sessions.change(ward, labels=[ring.SETTLED]):
                 await self._disk_leases.inherit(ward.holder.node)  # last, so that a damaged one fails only one look
-        return urgent or bool(self._tainted_ns)
+        return self._has_suspects
 
     async def _wards(self) -> Sequence[NodeSession]:
         while True:
@@ -104,27 +101,25 @@ class Taints:
     def _is_silent(self, session: NodeSession) -> bool:
         return self._sessions.still_s(session) >= session.ttl_s / LOOKS_IN_TTL
 
+    def _is_suspect(self, session: NodeSession) -> bool:
+        return session.saw_taint or self._is_silent(session)
+
     def _watches(self, session: NodeSession) -> bool:
         return ring.WATCHING in session.stored.metadata["labels"] and not self._is_silent(session)
 
     async def _heed(self, ward: NodeSession, *, sweeps: bool) -> bool:
-        """Time the taint of a ward, and record the fencing when that is due. True if the ward is settled."""
+        """Record that the taint of a ward has come or gone. True if the ward is settled."""
         node = ward.holder.node
         is_gone = not self._sessions.left_s(ward)
-        if ward.saw_taint or not _is_open(ward):
-            self._tainted_ns.pop(node, None)
+        if not _is_open(ward):
             return is_gone or ward.retired
-        asked_ns = boot_ns()
         found = await self._api.get(f"{node_path(node)}?resourceVersion=0")
-        if not has_taint(node, found):
-            self._tainted_ns.pop(node, None)
-            # Few administrators retire the nodes that an autoscaler has deleted or stopped.
-            has_left = found is None or self._sessions.still_s(ward) >= _LONG_GONE_TTLS * ward.ttl_s
-            return sweeps and is_gone and has_left and not await self._disk_leases.all(node, since=0)
-        stood_s = (asked_ns - self._tainted_ns.setdefault(node, boot_ns())) / SECOND_NS
-        if stood_s >= ward.ttl_s + margin_s(ward.ttl_s):
+        if is_news(ward, found):
             await self._sessions.heed_taints([node])
-        return False
+            return False
+        # Few administrators retire the nodes that an autoscaler has deleted or stopped.
+        has_left = found is None or self._sessions.still_s(ward) >= _LONG_GONE_TTLS * ward.ttl_s
+        return sweeps and is_gone and has_left and not await self._disk_leases.all(node, since=0)
 
 
 def _is_open(session: NodeSession) -> bool:

@@ -8,8 +8,10 @@ import math
 
 import pytest
 from lab_asking import play
+from lab_block_nodes import released_node
 from lab_cluster import until
 from lab_kubernetes import refused, until_gone
+from released_versions import V0_5
 
 from enforcer.cluster.kubernetes import session as kubernetes_session
 from enforcer.model.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
@@ -67,6 +69,44 @@ def test_a_renewing_node_that_is_tainted_and_then_partitioned_is_not_taken_over(
         await until_gone(two, "a")
         assert refused(await two.take("a")).startswith("stranded")
         assert await two.store.fences() == {}
+
+    play(kubernetes, scenario)
+
+
+def test_a_waiting_node_believes_a_taint_that_was_removed_and_set_again(kubernetes):
+    async def scenario(c):
+        one, two = await pair(c)
+        c.taint("node-1")
+        await one.session.renew(budget_s=30)
+        await until_gone(two, "a")
+        c.admin("DELETE", "/api/v1/nodes/node-1")
+        assert refused(await two.take("a")).startswith("stranded")
+        c.taint("node-1")
+        assert refused(await two.take("a")).startswith("stranded"), "a missing Node shows no removal"
+        c.taint("node-1", tainted=False)
+        assert refused(await two.take("a")).startswith("stranded")
+        c.taint("node-1")
+        await two.must_take("a")
+
+    play(kubernetes, scenario)
+
+
+def test_a_renewal_of_any_version_voids_the_record_of_a_removed_taint(kubernetes):
+    """The keeper of 0.5.0 does not know that field, and writes it back."""
+
+    async def scenario(c):
+        two = await c.boot("node-2")
+        async with released_node(c, "node-1", 1, V0_5) as old:
+            assert await old("take", "a", "EX") == ""
+            for _ in range(2):
+                c.taint("node-1")
+                await old("renew")
+                await until_gone(two, "a")
+                assert refused(await two.take("a")).startswith("stranded")
+                c.taint("node-1", tainted=False)
+                assert refused(await two.take("a")).startswith("stranded")
+            c.taint("node-1")
+            await two.must_take("a")
 
     play(kubernetes, scenario)
 

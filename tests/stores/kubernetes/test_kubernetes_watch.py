@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A taint that stands for a ttl on a dead node counts, although no other node sees its disks or asks for them.
+"""A taint on a dead node counts at first sight, although no other node sees its disks or asks for them.
 
 The tests move the clock of the nodes, so they have the default times and do not wait for them.
 """
@@ -14,6 +14,7 @@ from test_kubernetes_cleans import unmounted
 from enforcer.cluster.kubernetes import disk_leases, looks, ring, session, sessions, standing, taints
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import ROUND_S
+from enforcer.model.errors import StoreUnavailable
 
 RENEW_S = 10
 TTL_S = 40  # as enforcer setup --kubernetes writes them
@@ -70,7 +71,8 @@ async def fenced(node):
 
 
 @pytest.mark.parametrize(
-    ("dead_for_s", "stands_s", "end"), [(0, 54, "the taint is removed"), (27, 45, "the Node is deleted")]
+    ("dead_for_s", "stands_s", "end"),
+    [(0, 54, "the taint is removed"), (27, 27, "the Node is deleted"), (54, ROUND_S, "the taint is removed")],
 )
 def test_the_disk_is_free_after_the_taint_has_gone(kubernetes, time, dead_for_s, stands_s, end):
     """The node dies just after a look of its watcher, which is the worst moment."""
@@ -90,19 +92,17 @@ def test_the_disk_is_free_after_the_taint_has_gone(kubernetes, time, dead_for_s,
     play(kubernetes, scenario)
 
 
-@pytest.mark.parametrize("what", ["two short taints", "a deleted Node", "a taint that it saw", "a taint while it runs"])
+@pytest.mark.parametrize("what", ["an early taint", "a deleted Node", "a taint that it saw", "a taint while it runs"])
 def test_nothing_else_is_recorded(kubernetes, time, what):
     async def scenario(c):
         watcher, other = await in_ring_order(c, 2)
         time.run(watcher)
         await other.must_take("a")
-        if what == "two short taints":
-            await time.passes(48)
-            for _ in range(2):
-                c.taint("node-1")
-                await time.passes(TTL_S - 1)
-                c.taint("node-1", tainted=False)
-                await time.passes(ROUND_S)
+        if what == "an early taint":
+            c.taint("node-1")
+            await time.passes(TTL_S - 1)
+            c.taint("node-1", tainted=False)
+            await time.passes(TTL_S / 2)
         elif what == "a deleted Node":
             c.admin("DELETE", "/api/v1/nodes/node-1")
             await time.passes(2 * TTL_S)
@@ -113,6 +113,45 @@ def test_nothing_else_is_recorded(kubernetes, time, what):
             await time.passes(2 * TTL_S)
         assert await fenced(watcher) == set()
         refused(await watcher.take("a"))
+
+    play(kubernetes, scenario)
+
+
+@pytest.mark.parametrize("dead_for_s", [0, 2 * TTL_S])
+def test_a_node_that_went_off_under_a_taint_is_fenced_by_the_next_one(kubernetes, time, dead_for_s):
+    async def scenario(c):
+        watcher, dead = await in_ring_order(c, 2)
+        time.run(watcher)
+        await dead.must_take("a")
+        c.taint("node-1")
+        await dead.session.renew(budget_s=30)
+        await time.passes(dead_for_s)
+        await sweep(watcher)
+        c.taint("node-1", tainted=False)
+        await time.passes(ROUND_S)
+        assert await fenced(watcher) == set()
+        c.taint("node-1")
+        await time.passes(ROUND_S if dead_for_s else 54)
+        c.taint("node-1", tainted=False)
+        await (await c.boot("newcomer")).must_take("a")
+
+    play(kubernetes, scenario)
+
+
+def test_a_failed_look_does_not_pause_the_watch_of_a_silent_node(kubernetes, time):
+    async def no_nodes(_method, path, _payload, send):
+        if "/api/v1/nodes/" in path:
+            raise StoreUnavailable("no answer")
+        return await send()
+
+    async def scenario(c):
+        watcher, _ = await in_ring_order(c, 2)
+        time.run(watcher)
+        await time.passes(54)
+        c.taint("node-1")
+        for c.wire(watcher).fate in (no_nodes, None):
+            await time.passes(ROUND_S)
+        assert "node-1" in await fenced(watcher)
 
     play(kubernetes, scenario)
 

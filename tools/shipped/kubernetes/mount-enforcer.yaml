@@ -163,7 +163,7 @@ spec:
     - message: a node renews only its own session; [node] name in enforcer.toml must be that of its kubelet
       expression: >-
         request.kind.kind != 'NodeSession' || object.metadata.name == variables.me ||
-        ['beat', 'boot', 'session', 'after', 'ttl', 'sawTaint'].all(key,
+        ['beat', 'boot', 'session', 'after', 'ttl', 'sawTaint', 'machine'].all(key,
           key in object.spec ? key in variables.old && object.spec[key] == variables.old[key] : !(key in variables.old))
     - message: a node does not take back the fencing of another node
       expression: >-
