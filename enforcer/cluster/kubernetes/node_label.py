@@ -6,7 +6,8 @@ from __future__ import annotations
 import asyncio
 import shlex
 
-from enforcer.cluster.kubernetes.api import GROUP, Api
+from enforcer.cluster.kubernetes._node_info import node_info
+from enforcer.cluster.kubernetes.api import GROUP, Api, Json
 from enforcer.cluster.kubernetes.objects import reading
 from enforcer.cluster.kubernetes.sessions import node_path
 from enforcer.model.errors import EnforcerError
@@ -17,16 +18,23 @@ LABEL = f"{GROUP}/enforcing"
 WITHIN_S = 15.0  # for a removal, with the run of an exec plug-in
 
 
-async def set_label(api: Api, node: str, *, enforcing: bool) -> bool:
-    """Write the label, unless it is right. False if there is no such Node. Raises StoreUnavailable."""
-    if (found := await api.get(node_path(node))) is None:
+async def set_label(api: Api, node: str, *, enforcing: bool, boot_id: str = "") -> bool:
+    """Write the label, unless it is right. False if there is no such Node. Raises StoreUnavailable.
+
+    With ``boot_id``, a Node that has another one counts as missing: it may be that of another machine.
+    """
+    found = await api.get(node_path(node))
+    if found is None or (boot_id and node_info(node, found).boot_id != boot_id):
         return False
     wanted = "true" if enforcing else None
+    metadata: Json = {"labels": {LABEL: wanted}}
     with reading("Node", node):
         if (found["metadata"].get("labels") or {}).get(LABEL) == wanted:
             return True
-    patch = {"metadata": {"labels": {LABEL: wanted}}}
-    return await api.send("PATCH", node_path(node), patch, otherwise=("NotFound",)) is not None
+        if boot_id:
+            metadata["resourceVersion"] = found["metadata"]["resourceVersion"]
+    patch = {"metadata": metadata}
+    return await api.send("PATCH", node_path(node), patch, otherwise=("NotFound", "Conflict")) is not None
 
 
 async def take_off(api: Api, node: str) -> str:

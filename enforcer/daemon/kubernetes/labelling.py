@@ -7,6 +7,7 @@ import logging
 
 from enforcer.cluster.kubernetes.api import Api
 from enforcer.cluster.kubernetes.node_label import LABEL, set_label, take_off
+from enforcer.daemon.kubernetes._own_boot import OwnBoot
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import ROUND_S, SECOND_NS
 from enforcer.model.errors import EnforcerError
@@ -20,13 +21,16 @@ _RULE = "kubernetes"  # the id in the shipped policy file
 
 
 class Labelling:
-    """``pinned``: the gate outlives this daemon."""
+    """``pinned``: the gate outlives this daemon. With ``boot``, only the Node of that boot is labelled."""
 
-    def __init__(self, api: Api, node: str, policy: CurrentPolicy, *, pinned: bool) -> None:
+    def __init__(
+        self, api: Api, node: str, policy: CurrentPolicy, *, pinned: bool, boot: OwnBoot | None = None
+    ) -> None:
         self._api = api
         self._node = node
         self._policy = policy
         self._pinned = pinned
+        self._boot = boot
         self._written: bool | None = None  # None: the Node may say anything
         self._next_ns = 0
         self._trouble = ""
@@ -43,12 +47,13 @@ class Labelling:
 
     async def once(self) -> None:
         """Check the label, if that is due. Raises nothing."""
-        enforcing = _enforces(self._policy.now)
-        if enforcing == self._written and boot_ns() < self._next_ns:
-            return
-        self._written = None
         try:
-            if await set_label(self._api, self._node, enforcing=enforcing):
+            enforcing = _enforces(self._policy.now) and (await self._boot.is_member() if self._boot else True)
+            if enforcing is None or (enforcing == self._written and boot_ns() < self._next_ns):
+                return
+            self._written = None
+            boot_id = self._boot.boot_id if self._boot else ""
+            if await set_label(self._api, self._node, enforcing=enforcing, boot_id=boot_id):
                 self._written = enforcing
             self._next_ns = boot_ns() + int(_CHECK_S * SECOND_NS)
             self._trouble = ""

@@ -7,6 +7,7 @@ import asyncio
 from dataclasses import dataclass, field
 from functools import partial
 
+from enforcer.cluster.identity import read_session
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
 from enforcer.model.deadlines import ROUND_S
@@ -27,6 +28,7 @@ def wire(base: Base, core: Core) -> Kubernetes:
     from enforcer.cluster.kubernetes.events import Events
     from enforcer.cluster.kubernetes.pods import Pods
     from enforcer.cluster.kubernetes.store import KubernetesStore
+    from enforcer.daemon.kubernetes._own_boot import OwnBoot
     from enforcer.daemon.kubernetes.claim_notes import ClaimNotes
     from enforcer.daemon.kubernetes.labelling import Labelling
     from enforcer.daemon.kubernetes.pod_notes import PodNotes
@@ -50,7 +52,8 @@ def wire(base: Base, core: Core) -> Kubernetes:
     refused = RefusedPods(pods.waiting, store.leases, partial(events.hear, by_path=False))
     writers = SharedWriters(pods, store.questions, devices, leases, base.disks)
     maps = DriverMaps(pods, PassiveMaps(devices, base.policy, base.disks), devices, leases, base.disks)
-    labelling = Labelling(store.api, base.me.node, base.policy, pinned=base.start.pinned)
+    boot = OwnBoot(store.api, base.me, lambda: read_session(base.run_dir)[0] is not None)
+    labelling = Labelling(store.api, base.me.node, base.policy, pinned=base.start.pinned, boot=boot)
     leases.want_in_use = stage.want_in_use
 
     async def keep_up() -> None:
