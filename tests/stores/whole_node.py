@@ -15,6 +15,8 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
+from lab_deadlines import Deadlines
+
 import enforcer
 from enforcer import settings
 from enforcer.cli import main as cli
@@ -30,7 +32,6 @@ from enforcer.daemon.service import Service
 from enforcer.keeper import duties
 from enforcer.lost import single_instance
 from tools.rig import many_luns
-from tools.rig.deadlines import Deadlines
 from tools.rig.disks import Disks
 from tools.rig.gate import AskingGate
 
