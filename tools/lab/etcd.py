@@ -229,6 +229,11 @@ class EtcdServer:
         """Write one key. Raises OSError."""
         _post(self.members[0], "/kv/put", {"key": _b64(key), "value": _b64(value)})
 
+    def compact(self) -> None:
+        """Forget all revisions up to a new one. Raises OSError."""
+        written = _post(self.members[0], "/kv/put", {"key": _b64("/compacted"), "value": ""})
+        _post(self.members[0], "/kv/compaction", {"revision": written["header"]["revision"]})
+
     def _signal(self, number: signal.Signals, member: int | None) -> None:
         for index, one in enumerate(self.members):
             if member in (None, index) and one.process is not None and one.process.poll() is None:

@@ -90,6 +90,7 @@ SAID = (
     "assert ",
     "AssertionError",
     "Failed: DID NOT RAISE",
+    "tools.chaos.kubernetes.judge.Broken",
     "tools.lab.pace.TooLate",
     "tools.lab.story.NotAsTold",
     "tools.lab.story.RefusedOrLate",

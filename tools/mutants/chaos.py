@@ -6,6 +6,8 @@ from __future__ import annotations
 from tools.mutants.row import Mutant
 
 RUN = "tests/chaos/test_chaos.py::test_nobody_writes_but_the_holder"
+ON_KUBERNETES = "tests/stores/kubernetes/test_kubernetes_faults.py"
+TAKEN_OVER = "held.liveness in (Liveness.FENCED, Liveness.REBOOTED, Liveness.SILENT)"
 
 MUTANTS = (
     Mutant(
@@ -20,9 +22,25 @@ MUTANTS = (
         "chaos-stranded-taken-over",
         "A node that goes on writing after another was granted its lease is seen in the storage's log.",
         "enforcer/cluster/claims.py",
-        "held.liveness in (Liveness.FENCED, Liveness.REBOOTED, Liveness.SILENT)",
+        TAKEN_OVER,
         "held.liveness is not Liveness.LIVE",
         RUN,
+    ),
+    Mutant(
+        "faults-stranded-taken-over",
+        "The faults on Kubernetes find a second writer.",
+        "enforcer/cluster/claims.py",
+        TAKEN_OVER,
+        "held.liveness is not Liveness.LIVE",
+        f"{ON_KUBERNETES}::test_a_holder_that_is_cut_off_and_deleted_under_overload_keeps_its_disk",
+    ),
+    Mutant(
+        "faults-fenced-not-taken-over",
+        "The faults on Kubernetes find a failover that is overdue.",
+        "enforcer/cluster/claims.py",
+        TAKEN_OVER,
+        "held.liveness in (Liveness.REBOOTED, Liveness.SILENT)",
+        f"{ON_KUBERNETES}::test_a_holder_that_is_tainted_while_lists_expire_loses_its_disk",
     ),
     Mutant(
         "chaos-history-from-now",

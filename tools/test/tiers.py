@@ -87,6 +87,7 @@ HERE = debian_programs.this_machine()  # its release is what "cluster" runs
 ELSEWHERE = next(release for release in RELEASES if release != HERE)
 STORES = ("tests/stores", "-n", WORKERS, "--dist", "worksteal", "--hypothesis-seed=0")
 SANLOCK = "tests/cluster/test_sanlock_machines.py"  # the only file there that boots virtual machines
+KUBERNETES_FAULTS = "tests/stores/kubernetes/test_kubernetes_faults.py"
 _QUICK_UNIT = "not thorough and not hypothesis"
 _BY_FILE = ("--dist", "loadfile", "--no-loadscope-reorder")
 QUICK: dict[str, Suite] = {
@@ -136,7 +137,8 @@ SIDE_BY_SIDE: dict[str, Suite] = {
     "cluster": pytest("tests/cluster", f"--ignore={SANLOCK}"),
     **{f"cluster-{release}": pytest("tests/cluster", "--release", release) for release in RELEASES},
     "sanlock": pytest(SANLOCK),
-    "sanlock-faults": pytest(*STORES, "-m", "soak"),
+    "sanlock-faults": pytest(*STORES, "-m", "soak", f"--ignore={KUBERNETES_FAULTS}"),
+    "kubernetes-faults": pytest(KUBERNETES_FAULTS),
     "model": model,
     "site": pytest("tests/site"),
     "long-simulation": program("tools.simulation", "--seeds", "500", "--jobs", "1"),
@@ -152,6 +154,7 @@ WITHOUT_MACHINES = (
     "site",
     "packages",
     "sanlock-faults",
+    "kubernetes-faults",
     "thorough-unit",
 )
 WITH_MACHINES = {name for name in SIDE_BY_SIDE if not name.startswith(WITHOUT_MACHINES)}
@@ -164,7 +167,7 @@ TIERS: dict[str, tuple[str, ...]] = {
     "soak": (
         *("lint", "unit", "stores", "pairs", "newest-python", "long-simulation"),
         *(f"vm-{MAIN}-{area}" for area in dict.fromkeys((*_SOAKED_FIRST, *areas.names()))),
-        *("long-chaos", *SOAK_CASES),
+        *("long-chaos", "kubernetes-faults", *SOAK_CASES),
         *(f"vm-{series}-{area}" for series in OTHERS for area in areas.names() if area not in DEBIAN),
         *("cluster", *(f"cluster-{release}" for release in RELEASES if release != HERE)),
         *("sanlock", "sanlock-faults", "model", "simulation", "packages", "screens", "site"),

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import base64
+import copy
 import http.client
 import json
 import os
@@ -49,6 +50,7 @@ class ControlPlane:
             workdir / "admin.json",
         )
         self.process: subprocess.Popen[bytes] | None = None
+        self._etcd_url, self._log = "", workdir / "apiserver.log"
         self.options: tuple[str, ...] = ()  # more arguments, from the next start on
         self.authority = authority or trustme.CA()
         self.authority.cert_pem.write_to_path(self.ca)
@@ -70,6 +72,15 @@ class ControlPlane:
         }
         self.kubeconfig.write_text(json.dumps({"apiVersion": "v1", "kind": "Config", **config}))
 
+    def another_server(self, etcd_url: str) -> ControlPlane:
+        """Make one more API server of this cluster, which reaches etcd by that address. It does not run yet."""
+        other = copy.copy(self)
+        (other.port,) = free_ports(1)
+        other.url = f"https://127.0.0.1:{other.port}"
+        other.process = None
+        other._etcd_url, other._log = etcd_url, self.workdir / f"apiserver-{other.port}.log"
+        return other
+
     def identity(self, user: str, group: str, **more: Any) -> Path:
         """Issue a certificate, in one file with its key. It replaces the user's last one, as a kubelet's does."""
         path = self.workdir / f"{user.replace(':', '-')}.pem"
@@ -85,11 +96,11 @@ class ControlPlane:
         """Start what does not run, and wait until it is ready. Raises TooLate."""
         self.etcd.start()
         if self.process is None or self.process.poll() is not None:
-            self.process = process.start(self._command(), self.workdir / "apiserver.log")
+            self.process = process.start(self._command(), self._log)
         limit = pace.Limit(120)
         while not self._ready():
             if limit.over() or self.process.poll() is not None:
-                raise pace.TooLate(f"kube-apiserver is not ready: {process.tail(self.workdir / 'apiserver.log')}")
+                raise pace.TooLate(f"kube-apiserver is not ready: {process.tail(self._log)}")
             time.sleep(0.2)
 
     def _command(self) -> list[str]:
@@ -102,7 +113,7 @@ class ControlPlane:
             *("--authorization-mode=Node,RBAC", "--enable-admission-plugins=NodeRestriction", "--allow-privileged"),
             "--disable-admission-plugins=ServiceAccount,TaintNodesByCondition",  # these need their controllers
             *(f"--service-account-issuer={self.url}", f"--service-account-key-file={accounts}"),
-            *(f"--service-account-signing-key-file={accounts}", f"--etcd-servers={self.etcd.url}"),
+            *(f"--service-account-signing-key-file={accounts}", f"--etcd-servers={self._etcd_url or self.etcd.url}"),
             f"--token-auth-file={self.workdir / 'tokens.csv'}",
             *self.options,
         ]

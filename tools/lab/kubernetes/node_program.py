@@ -51,6 +51,7 @@ class Verbs:
         self._place = place
         self._machine = many_luns.make(place / "root", 0, 0)
         self._machine.write("sys/class/dmi/id/product_uuid", system_uuid)
+        self._machine.show_writes({})
         self._gate = AskingGate()
         self._gate.tables.deadline = cast(Any, Deadlines(place / "run"))
         self._uevents: Uevents | None = None
@@ -79,8 +80,10 @@ class Verbs:
 
     def _run(self, program: str, work: Coroutine[Any, Any, None], stop: Callable[[], None]) -> asyncio.Task[None]:
         async def logged() -> None:
+            log.info("the %s starts", program)
             try:
                 await work
+                log.info("the %s has stopped", program)
             except Exception:
                 log.exception("the %s has ended", program)
                 raise
