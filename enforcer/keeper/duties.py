@@ -50,6 +50,7 @@ RETRY_S = 1.0
 _LOOK_S = 1.0
 _EAGER_S = 0.2  # between two looks, if news must not wait
 _WEIGH_S = 30.0
+_KUBELET_S = 600.0  # after the boot; the keeper starts before the kubelet has reported whose machine the Node is
 
 
 class Keeper:
@@ -216,7 +217,8 @@ class Keeper:
                 except LeaseLost as lost:
                     told, ours = self._tell(told, f"the session is lost: {lost}"), True
                 except BadConfiguration as namesake:
-                    if not ours:
+                    is_early = self._settings.store.kind is StoreKind.KUBERNETES and boot_ns() < _KUBELET_S * 1e9
+                    if not ours and not is_early:
                         raise
                     told = self._tell(told, f"the session is lost: {namesake}")  # it returns when the other one stops
                 except (StoreUnavailable, EtcdRefused) as error:

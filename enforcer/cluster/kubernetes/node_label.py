@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import shlex
+from collections.abc import Collection
 
 from enforcer.cluster.kubernetes._node_info import node_info
 from enforcer.cluster.kubernetes.api import GROUP, Api, Json
@@ -18,20 +19,20 @@ LABEL = f"{GROUP}/enforcing"
 WITHIN_S = 15.0  # for a removal, with the run of an exec plug-in
 
 
-async def set_label(api: Api, node: str, *, enforcing: bool, boot_id: str = "") -> bool:
+async def set_label(api: Api, node: str, *, enforcing: bool, boot_ids: Collection[str] = ()) -> bool:
     """Write the label, unless it is right. False if there is no such Node. Raises StoreUnavailable.
 
-    With ``boot_id``, a Node that has another one counts as missing: it may be that of another machine.
+    With ``boot_ids``, a Node that has none of them counts as missing: it may be that of another machine.
     """
     found = await api.get(node_path(node))
-    if found is None or (boot_id and node_info(node, found).boot_id != boot_id):
+    if found is None or (boot_ids and node_info(node, found).boot_id not in boot_ids):
         return False
     wanted = "true" if enforcing else None
     metadata: Json = {"labels": {LABEL: wanted}}
     with reading("Node", node):
         if (found["metadata"].get("labels") or {}).get(LABEL) == wanted:
             return True
-        if boot_id:
+        if boot_ids:
             metadata["resourceVersion"] = found["metadata"]["resourceVersion"]
     patch = {"metadata": metadata}
     return await api.send("PATCH", node_path(node), patch, otherwise=("NotFound", "Conflict")) is not None

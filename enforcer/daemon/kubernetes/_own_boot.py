@@ -14,7 +14,8 @@ class OwnBoot:
     """``has_session()``: the keeper has opened this boot's session, and has not lost it."""
 
     def __init__(self, api: Api, me: Holder, has_session: Callable[[], bool]) -> None:
-        self.boot_id = me.boot_id
+        self.boot_ids = (me.boot_id, *(me.after or ()))  # the label must be there before the kubelet reports this boot
+        self._boot_id = me.boot_id
         self._node = me.node
         self._sessions = Sessions(api, me)
         self._has_session = has_session
@@ -29,5 +30,5 @@ class OwnBoot:
             return True
         if (session := await self._sessions.get(self._node)) is None:
             return None
-        has_namesake = session.holder.boot_id != self.boot_id and self._sessions.seen_renewing.get(self._node)
-        return False if has_namesake or self.boot_id in session.fenced else None
+        has_namesake = session.holder.boot_id != self._boot_id and self._sessions.seen_renewing.get(self._node)
+        return False if has_namesake or self._boot_id in session.fenced else None

@@ -21,7 +21,7 @@ _RULE = "kubernetes"  # the id in the shipped policy file
 
 
 class Labelling:
-    """``pinned``: the gate outlives this daemon. With ``boot``, only the Node of that boot is labelled."""
+    """``pinned``: the gate outlives this daemon. With ``boot``, only the Node of that machine is labelled."""
 
     def __init__(
         self, api: Api, node: str, policy: CurrentPolicy, *, pinned: bool, boot: OwnBoot | None = None
@@ -52,8 +52,8 @@ class Labelling:
             if enforcing is None or (enforcing == self._written and boot_ns() < self._next_ns):
                 return
             self._written = None
-            boot_id = self._boot.boot_id if self._boot else ""
-            if await set_label(self._api, self._node, enforcing=enforcing, boot_id=boot_id):
+            boot_ids = self._boot.boot_ids if self._boot else ()
+            if await set_label(self._api, self._node, enforcing=enforcing, boot_ids=boot_ids):
                 self._written = enforcing
             self._next_ns = boot_ns() + int(_CHECK_S * SECOND_NS)
             self._trouble = ""

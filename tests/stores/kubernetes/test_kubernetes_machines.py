@@ -3,11 +3,14 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack
+import asyncio
+import math
+from contextlib import ExitStack, nullcontext
 
 import pytest
 from lab_asking import play
 from lab_block_nodes import released_node
+from lab_cluster import until
 from lab_kubernetes import refused, until_gone
 from released_versions import V0_5
 from test_kubernetes_label import NODE, SHIPPED, labels
@@ -17,8 +20,10 @@ from enforcer.cluster.kubernetes.api import ROOT
 from enforcer.cluster.kubernetes.node_label import LABEL
 from enforcer.daemon.kubernetes._own_boot import OwnBoot
 from enforcer.daemon.kubernetes.labelling import Labelling
+from enforcer.keeper import duties
 from enforcer.model.errors import BadConfiguration, LeaseLost, StoreUnavailable
 from enforcer.policy.rules import only_recording
+from enforcer.settings import Paths, Settings
 from enforcer.workflow.current_policy import CurrentPolicy
 from tools.lab import pace
 from tools.lab.kubernetes.node import Node
@@ -148,6 +153,30 @@ def test_a_replacement_waits_without_the_label_and_joins_without_the_leases_of_i
         assert f"fence confirm node-1 --boot-id {old.boot_id}" in new.mount(1)
 
 
+@pytest.mark.parametrize("has_just_booted", [True, False])
+def test_a_keeper_without_the_node_waits_for_its_kubelet_only_after_a_boot(
+    kubernetes, tmp_path, monkeypatch, has_just_booted
+):
+    async def taken(_self):
+        tries.append(None)
+        raise BadConfiguration("two nodes use the name")
+
+    async def scenario():
+        paths = Paths(run_dir=str(tmp_path), state_dir=str(tmp_path), bpffs=str(tmp_path / "pins"))
+        chosen = Settings(store=kubernetes.access_of("node-1"), paths=paths)
+        keeper = duties.Keeper(chosen, root=tmp_path, watches=False)
+        running = asyncio.create_task(keeper.run())
+        await until(lambda: asyncio.sleep(0, running.done() or len(tries) > 1))
+        keeper.stop()
+        await running
+
+    tries = []
+    monkeypatch.setattr(kubernetes_session.KubernetesSession, "open", taken)
+    monkeypatch.setattr(duties, "_KUBELET_S", math.inf if has_just_booted else 0)
+    with nullcontext() if has_just_booted else pytest.raises(BadConfiguration):
+        asyncio.run(scenario())
+
+
 @pytest.mark.parametrize("enforces", [True, False])
 def test_a_daemon_leaves_the_node_of_another_boot_alone(kubernetes, enforces):
     async def scenario(c):
@@ -208,8 +237,7 @@ def test_a_fenced_boot_that_returns_loses_the_label_until_its_reboot(kubernetes)
         for daemon in (keeps, labelling(one)):
             await daemon.once()
             assert LABEL not in labels(c)
-        c.register("node-1", "boot-2", "first")
         await labelling(await c.boot("node-1", boot="boot-2", after=(BOOT,))).once()
-        assert LABEL in labels(c)
+        assert LABEL in labels(c), "before its kubelet starts"
 
     play(kubernetes, scenario)
