@@ -9,7 +9,6 @@ import json
 import os
 import subprocess
 import sys
-import tarfile
 import tempfile
 import time
 from collections.abc import Iterator
@@ -23,7 +22,7 @@ import pytest
 from lab_cluster import GFS_CLUSTERD, Cluster
 from lab_day import ROOT, answer, enforcer
 from lab_waiting import LONG_S
-from released_versions import V0_3
+from released_versions import V0_3, unpacked
 
 from enforcer import settings
 from enforcer._control_client import Client
@@ -136,13 +135,7 @@ def _store(cluster: Cluster, number: int) -> dict[str, object]:
 
 @pytest.fixture(scope="module")
 def code_of_0_3(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    place = tmp_path_factory.mktemp("0.3.0")
-    for archive in V0_3.place.glob("source-*.tar.xz"):
-        with tarfile.open(archive) as packed:
-            for member in (each for each in packed if each.isfile() and each.name.startswith("enforcer/")):
-                (place / member.name).parent.mkdir(parents=True, exist_ok=True)
-                (place / member.name).write_bytes(packed.extractfile(member).read())
-    return place
+    return unpacked(V0_3, tmp_path_factory.mktemp("0.3.0"))
 
 
 @pytest.fixture

@@ -8,7 +8,6 @@ import json
 import os
 import shutil
 import sys
-import tarfile
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -18,7 +17,7 @@ import lab_node
 from lab_cluster import until
 from lab_court import Court, entry
 from lab_node import SECOND, B, disk
-from released_versions import V0_2B
+from released_versions import V0_2B, unpacked
 
 from enforcer.cluster.kubernetes.pods import Pods
 from enforcer.storage import kubelet_mounts
@@ -138,14 +137,7 @@ class BlockNode:
 
 def released_source(cluster, version=V0_2B):
     """Unpack the code and the manifest of a released version, once for each test."""
-    place = cluster.where / f"source-{version}"
-    for archive in () if place.exists() else version.place.glob("source-*.tar.xz"):
-        with tarfile.open(archive) as packed:
-            for member in packed:
-                if member.name.startswith(("enforcer/", "tools/shipped/kubernetes/")):
-                    (place / member.name).parent.mkdir(parents=True, exist_ok=True)
-                    (place / member.name).write_bytes(packed.extractfile(member).read())
-    return place
+    return unpacked(version, cluster.where)
 
 
 @asynccontextmanager

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+import tarfile
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -66,6 +67,18 @@ VERSIONS = (V0_1, V0_2, V0_2B, *SINCE_0_3)
 each_version = pytest.mark.parametrize("version", VERSIONS, ids=str)
 since_0_2b = pytest.mark.parametrize("version", [V0_2B, *SINCE_0_3], ids=str)
 with_commands = pytest.mark.parametrize("version", [V0_2, *SINCE_0_3], ids=str)  # V0_2B has only stored data
+
+
+def unpacked(version: Version, below: Path) -> Path:
+    """Unpack the code and the manifest of a version, once for each directory."""
+    place = below / f"code-{version}"
+    for archive in () if place.exists() else version.place.glob("source-*.tar.xz"):
+        with tarfile.open(archive) as packed:
+            for member in packed:
+                if member.isfile() and member.name.startswith(("enforcer/", "tools/shipped/kubernetes/")):
+                    (place / member.name).parent.mkdir(parents=True, exist_ok=True)
+                    (place / member.name).write_bytes(packed.extractfile(member).read())
+    return place
 
 
 def still(now: object, before: object) -> object:
