@@ -66,6 +66,7 @@ class Neighbours:
         self._published: Json = {}
         self._choice = _Choice()
         self._met = frozenset[Stance]()  # the news for which the others were listed
+        self._uid = ""  # of the record in which that news stood
         self._sought = set[Stance]()  # stances whose last known node has gone
         self._told: dict[str, int] = {}  # node -> until when
         self._relied: dict[Stance, str] = {}  # the node that tells this news instead of this one
@@ -92,6 +93,8 @@ class Neighbours:
         async with self._turn:
             self.heard = {}
             me = Sharer.read(await self._own.change(self._with_published))  # somebody may have deleted the record
+            if (uid := me.record.stored.metadata["uid"]) != self._uid:
+                self._uid, self._met = uid, frozenset()  # no node that has listed meanwhile has found this one
             found = await self._read_known()
             choice = await self._choose(me, found)
             self._note_losses(me, choice, found)
