@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from enforcer._control_client import Client
 from enforcer.audit import old_records
 from enforcer.audit.loose import mappings, number, text, texts
+from enforcer.model._fenced_nodes import FencedNodes
 from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import Device, ResourceId
 
@@ -67,7 +68,7 @@ def look(socket: Path | str, root: Path = Path("/")) -> ThisNode:
     answered = seen is not None
     if seen is None:
         seen = remembered(root / paths.state_dir.lstrip("/") / "seen.json")
-    judged = {text(device, "dev"): frozenset(texts(device, "seen_by")) for device in mappings(told, "devices")}
+    judged = {text(device, "dev"): _seen_by(device) for device in mappings(told, "devices")}
     alone = settings.store.kind is StoreKind.SQLITE
     return ThisNode(
         devices(root, settings),
@@ -119,6 +120,11 @@ def _conflicts(told: Mapping[str, object], status: Mapping[str, object]) -> Seen
         resource = text(use, "resource")
         found[resource] = found.get(resource, frozenset()) | {text(use, "node"), *texts(use, "holders")}
     return found
+
+
+def _seen_by(device: Mapping[str, object]) -> frozenset[str]:
+    nodes = texts(device, "seen_by")
+    return FencedNodes(nodes) if device.get("only_fenced") is True else frozenset(nodes)
 
 
 def _seen_by_daemon(told: Mapping[str, object]) -> SeenBy | None:

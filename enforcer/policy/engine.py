@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from enum import IntEnum
 
+from enforcer.model._fenced_nodes import FencedNodes
 from enforcer.model.intent import Intent, Source
 from enforcer.model.resource import GIVE_A_NAME, Device, UseKind
 from enforcer.policy.match import (
@@ -240,7 +241,9 @@ def _by_default(policy: Policy, device: Device | None, facts: Facts) -> Decision
         if defaults.multi_attached is MultiAttached.PERMIT:
             return _permit(policy, why, default="multi_attached")
         trouble = _trouble(device, facts)
-        lease = defaults.multi_attached is MultiAttached.LEASE and not trouble
+        fenced = isinstance(facts.seen_by, FencedNodes)
+        lease = (defaults.multi_attached is MultiAttached.LEASE or fenced) and not trouble
+        why = f"no rule matches, and only fenced nodes see it too: {nodes}" if fenced else why
         return Decision(
             PolicyVerdict.LEASE if lease else PolicyVerdict.REFUSE,
             RuleMode.AUDIT if defaults.multi_attached is MultiAttached.AUDIT else RuleMode.ENFORCE,

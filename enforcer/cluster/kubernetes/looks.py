@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from enforcer.cluster.board import DoubleUse
 from enforcer.cluster.claims import Witness, may_take_over
 from enforcer.cluster.kubernetes.neighbours import Neighbours
+from enforcer.cluster.kubernetes.objects import texts
 from enforcer.cluster.kubernetes.own_leases import OwnLeases
 from enforcer.cluster.kubernetes.parts import Parts
 from enforcer.cluster.kubernetes.records import NodeDisk, NodeSession, StoreState, oldest, place
@@ -47,6 +49,21 @@ class Look:
         return self.posted
 
 
+@dataclass(frozen=True, slots=True)
+class _WholeLook(Look):
+    """See TellsRetired."""
+
+    sessions: Sequence[NodeSession]
+
+    def retired(self) -> Sequence[NodeRecord]:
+        listed = {each.holder.node for each in self.records}
+        found = []
+        for session in (each for each in self.sessions if each.retired and each.holder.node not in listed):
+            with suppress(KeyError, TypeError):  # then its other names excuse nothing
+                found.append(NodeRecord(session.holder, "", texts(session.stored.spec["names"]), live=False))
+        return found
+
+
 class Looks:
     """Every method raises StoreUnavailable."""
 
@@ -76,7 +93,8 @@ class Looks:
         holders |= {each.holder.node: each.holder for each in sessions if each.holder.boot_id and not each.retired}
         published = {each.holder.node: each for each in records}
         nodes = tuple(_node(holder, published.get(node), witness) for node, holder in sorted(holders.items()))
-        return Look(await asyncio.to_thread(_held, leases, copies, witness), nodes, _uses(records, witness))
+        held = await asyncio.to_thread(_held, leases, copies, witness)
+        return _WholeLook(held, nodes, _uses(records, witness), sessions)
 
     async def on(self, lun: str) -> tuple[HeldLease, ...]:
         """Read the leases on one LUN."""

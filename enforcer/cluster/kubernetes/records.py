@@ -7,7 +7,7 @@ kind           spec; each also has ``v`` and ``nonce``, and an empty field is le
 DiskLease      disk; holders: node -> leases (path, boot, session, mode, token, since, facts, extents?, handover?);
                clean: see ``cleans.py``; shown: the columns of kubectl
 NodeSession    node; its keeper writes boot, session, after, ttl, beat, renewed, sawTaint, machine (boot -> UUID);
-               other nodes write fenced (boot -> by, at), untainted (beat, renewed), unheard, retired
+               other nodes write fenced (boot -> by, at), untainted (beat, renewed), unheard, retired, names
 NodeDisk       node; boot, session, luns, policy: what it publishes; shared, tells: see ``neighbours.py``;
                stances, knows, misses: see ``stances.py``;
                uses: see ``cluster/board.py``; copies: disk -> its leases; report: stop, boot, highest, knows;

@@ -3,7 +3,7 @@
 
 A session's place is a hash of its node's name, and stands in a label. A selector compares labels as numbers
 (apimachinery, pkg/labels/selector.go). The keeper of an older version keeps that label, which another node gives it.
-Every write of any version removes the two other labels, unless it repeats them.
+Every write of any version removes the other labels, unless it repeats them.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from enforcer.model.clock import boot_ns
 
 WHOLE = (1 << 48) - 1  # the distance from a place to the one before it
 WATCHING = f"is.{GROUP}/watching"  # its daemon watches the sessions that follow it
+RETIRING = f"is.{GROUP}/retiring"  # and it retires those that have left: see ``_departures.py``
 SETTLED = f"is.{GROUP}/settled"  # no taint can change anything before its next renewal
 _PLACE = f"{GROUP}/place"
 UNPLACED = f"!{_PLACE}"
@@ -40,13 +41,13 @@ def placed(session: Stored) -> Stored:
     return replace(session, metadata=session.metadata | {"labels": labels})
 
 
-def following(node: str, within: int) -> list[str]:
-    """Make the selectors for the unsettled sessions within this distance after a node."""
+def following(node: str, within: int, which: str = f"!{SETTLED}") -> list[str]:
+    """Make the selectors for the sessions within this distance after a node. ``which``: a selector."""
     begin = _place(node)
     end = begin + within + 1
     after = f"{_PLACE}>{begin}"
     parts = [f"{after},{_PLACE}<{end}"] if end <= WHOLE else [after, f"{_PLACE}<{end - WHOLE - 1}"]
-    return [f"{part},!{SETTLED}" for part in parts]
+    return [f"{part},{which}" for part in parts]
 
 
 def note_watch(run_dir: Path) -> None:

@@ -152,7 +152,7 @@ class KubernetesSession:
         sent_ns = boot_ns()
         done = self._last = await self._sessions.change(
             found,
-            labels=[ring.WATCHING] * self._is_watching(),
+            labels=[ring.WATCHING, ring.RETIRING] * self._is_watching(),
             boot=me.boot_id,
             session=me.session,
             after=[boot for boot in after if boot and boot != me.boot_id][:MOST_AFTER],

@@ -54,6 +54,7 @@ class Taints:
         self._next_ns = 0
         self._trouble = ""
         self._turn = asyncio.Lock()  # the metrics look too
+        self._holders: set[str] = set()  # wards that have left with leases
 
     async def watch(self, *, sweeps: bool) -> None:
         """Look at the wards, if that is due or this round sweeps. Raises nothing: no lease here depends on it."""
@@ -104,6 +105,14 @@ class Taints:
     def _is_suspect(self, session: NodeSession) -> bool:
         return session.saw_taint or self._is_silent(session)
 
+    async def _holds_leases(self, node: str, *, sweeps: bool) -> bool:
+        """Ask at once, because a disk may wait for the node's retirement. Ask again only in a sweep."""
+        if sweeps or node not in self._holders:
+            self._holders.discard(node)
+            if await self._disk_leases.all(node, since=0):
+                self._holders.add(node)
+        return node in self._holders
+
     def _watches(self, session: NodeSession) -> bool:
         return ring.WATCHING in session.stored.metadata["labels"] and not self._is_silent(session)
 
@@ -119,7 +128,7 @@ class Taints:
             return False
         # Few administrators retire the nodes that an autoscaler has deleted or stopped.
         has_left = found is None or self._sessions.still_s(ward) >= _LONG_GONE_TTLS * ward.ttl_s
-        return sweeps and is_gone and has_left and not await self._disk_leases.all(node, since=0)
+        return is_gone and has_left and not await self._holds_leases(node, sweeps=sweeps)
 
 
 def _is_open(session: NodeSession) -> bool:

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from shlex import quote
 
+from enforcer.model._fenced_nodes import FencedNodes
 from enforcer.model.findings import Finding, finding, some
 from enforcer.model.node_state import Guard, LunGuard, guards_of
 from enforcer.model.resource import ResourceId
@@ -89,7 +90,8 @@ def _luns_without_rule(policy: Policy, known: Sequence[Known]) -> Iterator[Findi
     disks: dict[str, list[Known]] = {}
     for each in known:
         luns = {resource.lun for resource in each.own.resources} - {hardware for _, hardware in each.device.twins}
-        if each.facts.seen_by and len(luns) == 1 and not lies_on_volumes(each.device):
+        refuses = each.facts.seen_by and not isinstance(each.facts.seen_by, FencedNodes)
+        if refuses and len(luns) == 1 and not lies_on_volumes(each.device):
             disks.setdefault(luns.pop(), []).append(each)
     for lun, there in sorted(disks.items()):
         if all(each.guarding.default == "multi_attached" and not has_rule(policy, each.device) for each in there):

@@ -18,6 +18,7 @@ from enforcer.cluster.identity import read_tiers
 from enforcer.kernel.abi import GuardState
 from enforcer.kernel.tables import Tables
 from enforcer.lost.files import read_beat, revoker_trouble
+from enforcer.model._fenced_nodes import FencedNodes
 from enforcer.model.disk_facts import read
 from enforcer.model.escape import for_terminal
 from enforcer.model.guarantee import Ready
@@ -68,6 +69,7 @@ def device(known: Known, tables: Tables, leases: Leases) -> dict[str, object]:
         "system": it.system,
         "problem": it.problem,
         "seen_by": sorted(known.facts.seen_by),
+        **({"only_fenced": True} if isinstance(known.facts.seen_by, FencedNodes) else {}),
         "audit": known.guarding.audit,
         "in_use": it.in_use,
         "named_by": it.named_by,

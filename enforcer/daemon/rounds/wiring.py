@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -13,6 +13,7 @@ from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
 from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.daemon.reporting import status
+from enforcer.daemon.rounds._fenced_peers import FencedPeers, guarded_and_fenced
 from enforcer.daemon.rounds._mark_names import MarkNames
 from enforcer.daemon.rounds._own_uses import OwnUses
 from enforcer.daemon.rounds.covered_uses import CoveredUses, LocalLeases
@@ -22,6 +23,7 @@ from enforcer.daemon.rounds.node_verbs import NodeVerbs
 from enforcer.daemon.rounds.reconcile import Reconciler
 from enforcer.daemon.rounds.store_rebuild import StoreRebuild
 from enforcer.model.disk_facts import FEW_USES_BYTES
+from enforcer.model.lease import NodeRecord
 from enforcer.settings import StoreKind, ViewKind
 from enforcer.workflow.leasing._peer_uses import PeerUses
 from enforcer.workflow.leasing.conflicts import Conflicts
@@ -87,6 +89,7 @@ def wire(
     running = partial(running_pools, PoolReadings(base.disks, devices, base.policy), base.disks)
     rebuild = StoreRebuild(core.client, devices, leases, names, notice, running)
     local = LocalLeases(devices, leases, base.policy, neighbours.all_told, own_uses)
+    absent = _absent_nodes(base, core, neighbours, peer_uses) if peer_uses else Feature()
 
     def reconciler_for(features: Feature) -> Reconciler:
         return Reconciler(
@@ -122,11 +125,32 @@ def wire(
         ),
         on_look=(partial(own_uses.inherit, me.boot_id),),
         on_kernel_event=attribute.on_kernel_event,
-        loops=attribute.loops,
+        loops=(*attribute.loops, *absent.loops),
         on_stop=(neighbours.withdraw_uses, *attribute.on_stop),
         # With CSI only the holder sees a disk, so in Kubernetes no missing report proves that it is local.
-        on_leases=(nodes.hear,) if isinstance(store, TellsNearby) else (nodes.hear, local.hear),
+        on_leases=(nodes.hear, *absent.on_leases, *(() if isinstance(store, TellsNearby) else (local.hear,))),
     )
+
+
+def _absent_nodes(base: Base, core: Core, neighbours: Neighbours, peer_uses: PeerUses) -> Feature:
+    """Wire what keeps fenced nodes, and on Kubernetes those that have left, from refusing disks without a rule."""
+    store = base.store
+
+    def records() -> Sequence[NodeRecord]:
+        return peer_uses.records
+
+    fenced_peers = partial(FencedPeers, core.devices, base.policy, records)
+    if not isinstance(store, TellsNearby):
+        return Feature(on_leases=(fenced_peers(partial(guarded_and_fenced, store, records), 0).hear,))
+    from enforcer.cluster.kubernetes._departures import Departures
+    from enforcer.cluster.kubernetes.store import KubernetesStore
+    from enforcer.daemon.kubernetes._departed_nodes import DepartedNodes
+
+    assert isinstance(store, KubernetesStore), "no other store tells only of nodes nearby"
+    ttl_s = base.settings.store.deadlines().ttl_s
+    departures = Departures(store.api, base.me, store.standing, partial(base.recorder.notice, "node-retire"))
+    departed = DepartedNodes(departures, ttl_s, neighbours.publish_again)
+    return Feature(on_leases=(fenced_peers(departed.only_fenced, ttl_s / 4).hear,), loops=(departed.run,))
 
 
 def _attribute_uses(own_uses: OwnUses) -> Feature:

@@ -9,6 +9,7 @@ import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 
+from enforcer.cluster._retired_names import nodes_with_retired
 from enforcer.cluster.rosters import HasRosters, Rosters
 from enforcer.cluster.store import LeaseStore
 from enforcer.model.errors import EnforcerError
@@ -44,7 +45,7 @@ class OwnerFacts:
     async def peers(self) -> list[Peer]:
         """List the other nodes."""
         try:
-            return peers_in(await during(STORE, self._store.nodes()), self._node)
+            return peers_in(await during(STORE, nodes_with_retired(self._store)), self._node)
         except EnforcerError:
             return []
 

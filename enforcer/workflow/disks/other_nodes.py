@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from enforcer.model._fenced_nodes import FencedNodes
 from enforcer.model.resource import Device
 from enforcer.policy.engine import Facts
 from enforcer.storage.names import is_node_only
@@ -17,6 +18,7 @@ class OtherNodes:
     def __init__(self, *, unknown: bool, alone: bool) -> None:
         """``unknown``: nothing is known until :meth:`learn`. ``alone``: the lease store is for this node only."""
         self._seen_by: Mapping[str, frozenset[str]] | None = None if unknown else {}
+        self._fenced: Mapping[str, frozenset[str]] = {}
         self.names = OtherNames()
         self.alone = alone
 
@@ -29,7 +31,12 @@ class OtherNodes:
         if self._seen_by is None:  # never told: any LUN that has a name of its own may be somebody else's too
             return frozenset({"?"} if any(not is_node_only(r.lun) for r in device.resources) else ())
         seen = [self._seen_by.get(r.lun, ()) for r in device.resources]
-        return frozenset(self.names.older_users(device)).union(*seen)
+        older = self.names.older_users(device)
+        nodes = frozenset(older).union(*seen)
+        return FencedNodes(nodes) if self._fenced and nodes and not older and self._are_fenced(device) else nodes
+
+    def _are_fenced(self, device: Device) -> bool:
+        return all(self.seen().get(r.lun) in (None, self._fenced.get(r.lun)) for r in device.resources)
 
     def seen_unknown(self) -> bool:
         """True until it is known, from the store or from before, what the other nodes see."""
@@ -42,3 +49,8 @@ class OtherNodes:
     def facts(self, device: Device, unresolved: str) -> Facts:
         """What the policy has to know of a device. ``unresolved``: why part of its use cannot be told."""
         return Facts(self.seen_by(device), unresolved, alone=self.alone)
+
+
+def note_fenced(nodes: OtherNodes, fenced: Mapping[str, frozenset[str]]) -> None:
+    """Name the LUNs that only fenced nodes see, each with these nodes. The caller judges the devices again."""
+    nodes._fenced = fenced

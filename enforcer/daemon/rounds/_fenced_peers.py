@@ -1,0 +1,109 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds the LUNs without a rule that only fenced nodes see besides this one. The policy leases those, and refuses none.
+
+It only turns a refusal into a question to the store. The lease, and the uses that nodes publish, decide as ever.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+
+from enforcer.cluster.store import LeaseStore
+from enforcer.model.clock import boot_ns
+from enforcer.model.deadlines import SECOND_NS
+from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import HeldLease, NodeRecord
+from enforcer.model.resource import ResourceId
+from enforcer.model.roster import boot_of
+from enforcer.policy.rules import MultiAttached
+from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks._peers import peers_in
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.other_nodes import note_fenced
+
+log = logging.getLogger(__name__)
+#: LUN -> the other nodes that see it.
+Seen = Mapping[str, frozenset[str]]
+
+
+class FencedPeers:
+    """Asks the store only while the default refuses a LUN here."""
+
+    def __init__(
+        self,
+        devices: Devices,
+        policy: CurrentPolicy,
+        records: Callable[[], Sequence[NodeRecord]],
+        only_fenced: Callable[[Seen], Awaitable[Seen]],
+        pause_s: float,
+    ) -> None:
+        """``only_fenced`` selects from the LUNs. It is asked when they or their nodes change, and after each pause."""
+        self._devices = devices
+        self._policy = policy
+        self._records = records
+        self._only_fenced = only_fenced
+        self._pause_ns = int(pause_s * SECOND_NS)
+        self._judged: object = None
+        self._without_rule: Seen = {}
+        self._asked: object = None
+        self._next_ns = 0
+        self._fenced: Seen = {}
+        self._trouble = ""
+
+    async def hear(self, _leases: tuple[HeldLease, ...]) -> None:
+        """Call it after a round has learnt what the other nodes see. A failure must not stop the grants."""
+        seen = self._seen_without_rule()
+        if not seen and not self._fenced:
+            return
+        question = seen, {each.holder for each in self._records() if not each.live}
+        if question == self._asked and boot_ns() < self._next_ns:
+            return
+        self._asked = question
+        self._next_ns = boot_ns() + self._pause_ns
+        try:
+            fenced = await self._only_fenced(seen)
+        except EnforcerError as error:
+            if not self._trouble:
+                log.info("it is unknown whether the nodes that see a LUN without a rule are fenced: %s", error)
+            self._trouble = str(error)
+            return
+        self._trouble = ""
+        changed = {lun for lun, _ in fenced.items() ^ self._fenced.items()}
+        self._fenced = fenced
+        note_fenced(self._devices.other_nodes, fenced)
+        numbers = self._devices.catalogue.numbers_on
+        await self._devices.classifier.judge_again({dev for lun in changed for dev in numbers(lun)})
+
+    def _seen_without_rule(self) -> Seen:
+        if self._policy.now.defaults.multi_attached in (MultiAttached.LEASE, MultiAttached.PERMIT):
+            return {}
+        catalogue, seen = self._devices.catalogue, self._devices.seen()
+        if self._judged != (now := (catalogue.changes, catalogue.judgements)):
+            by_default = (x.device for x in catalogue.known.values() if x.guarding.default == "multi_attached")
+            self._without_rule = {r.lun: seen[r.lun] for x in by_default for r in x.resources if r.lun in seen}
+            self._judged = now
+        return self._without_rule
+
+
+async def guarded_and_fenced(store: LeaseStore, records: Callable[[], Sequence[NodeRecord]], seen: Seen) -> Seen:
+    """Select LUNs in a store whose rounds tell of all nodes. Raises StoreUnavailable.
+
+    Outside Kubernetes, a fenced node is usually switched on again, and mounts its disks before it reaches the store.
+    So it must have guarded the LUN: then its next boot remembers that, and does not use the LUN unasked.
+    """
+    all_records = records()
+    live = {each.holder.node for each in all_records if each.live}
+    if not (silent := {lun: nodes for lun, nodes in seen.items() if live.isdisjoint(nodes)}):
+        return {}
+    fences = await store.fences()
+    unfenced = {each.holder.node for each in all_records if boot_of(each.holder) not in fences}
+    peers = {x.node: x for x in peers_in(all_records, "") if x.node not in unfenced}
+
+    def has_guarded(node: str, lun: str) -> bool:
+        peer = peers.get(node)
+        if peer is None or peer.state is None or peer.damaged:
+            return False
+        return lun in peer.state.guards and not peer.may_write_unasked([ResourceId(lun)])
+
+    return {lun: nodes for lun, nodes in silent.items() if all(has_guarded(node, lun) for node in nodes)}
