@@ -22,12 +22,9 @@ _BIND = re.compile(
 )
 
 
-def of_ended_pods(root: Path) -> Iterator[tuple[str, str]]:
-    """Yield the node and the file of each loop device of the kubelet whose pod has no process left. Raises nothing.
-
-    A pod that still runs may open its volume again for a last write, and needs the lease for that.
-    """
-    groups = None
+def loops(root: Path, *, only_of_ended_pods: bool) -> Iterator[tuple[str, str]]:
+    """Yield the node and the file of each loop device of the kubelet. Raises nothing."""
+    groups = None if only_of_ended_pods else ""
     for loop in sorted((root / "sys/block").glob("loop*")):
         with suppress(OSError):  # it has no file, or has just lost it
             file = os.fsdecode(content(f"{loop}/loop/backing_file").rstrip(b"\n").removesuffix(b" (deleted)"))

@@ -63,7 +63,8 @@ def run(options: Namespace, output: Output) -> int:
             break
         _end_leases_of_names(data, Client(options.socket, timeout=TRY_S))
         unmounts = list(commands(data))[::-1]
-        for command in (*_loop_detaches(data), *(unmounts or [*deactivations(data), *_pool_stops(data)])):
+        detaches = _loop_detaches(data, in_grace=time.monotonic() < end - options.wait / 2)
+        for command in (*detaches, *(unmounts or [*deactivations(data), *_pool_stops(data)])):
             _advance(command, running, why)
         time.sleep(POLL_S)
     said = list(dict.fromkeys(why.values()))
@@ -148,13 +149,16 @@ def commands(data: Mapping[str, object], root: Path = Path("/")) -> Iterator[Com
             yield ("umount", "--no-canonicalize", os.fsdecode(mount.target))
 
 
-def _loop_detaches(data: Mapping[str, object]) -> list[Command]:
+def _loop_detaches(data: Mapping[str, object], *, in_grace: bool) -> list[Command]:
     """Only at shutdown: while the node runs on, its kubelet counts on these loop devices, and detaches them itself.
 
     The kernel detaches one that somebody has open or mounted only after its last use (loop_clr_fd in loop.c).
+    A pod that has its disk open keeps the lease by itself. Any other may open it again for a last write, so it is
+    spared ``in_grace``. That ends after half the wait, or a container that ignores SIGTERM would strand the volume.
     """
     ours = {text(device, "dev") for device in _leased(data)}
-    loops = [loop for loop, file in _kubelet_loops.of_ended_pods(_ROOT) if _number(file) in ours]
+    found = _kubelet_loops.loops(_ROOT, only_of_ended_pods=in_grace)
+    loops = [loop for loop, file in found if _number(file) in ours]
     return [("losetup", "--detach", loop) for loop in loops] if loops and _is_shutting_down() else []
 
 

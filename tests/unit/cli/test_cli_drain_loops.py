@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from lab_control import Daemon
@@ -129,6 +130,17 @@ def test_it_stays_while_its_pod_has_a_process(node: Node, group: str) -> None:
     assert node.drain() == []
     node.put("proc/40/cgroup", f"0::{group.replace('0c5e', 'ffff')}")
     assert node.drain() == DETACH
+
+
+def test_a_container_that_ignores_sigterm_keeps_it_only_for_half_the_wait(node: Node, monkeypatch) -> None:
+    node.loop(CSI)
+    node.put("proc/40/cgroup", f"0::/kubepods/pod{UID}/1")
+    node.daemon.replies = {"who": WHO}
+    rounds: list[int] = []  # the commands until then; each takes 20 s
+    clock = SimpleNamespace(monotonic=lambda: 20.0 * len(rounds), sleep=lambda _: rounds.append(len(node.ran)))
+    monkeypatch.setattr(drain, "time", clock)
+    main(["drain", "--wait", "60", "--socket", str(node.daemon.path)])
+    assert (rounds, node.ran) == ([0, 0, 1], DETACH)
 
 
 def test_one_that_somebody_keeps_open_holds_up_no_other_step(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:

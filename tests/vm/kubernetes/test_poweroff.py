@@ -19,7 +19,13 @@ POLITE = "trap exit TERM; "
 LATE = "trap 'sleep 15; echo last | dd of=/data bs=4096 seek=9 conv=sync,notrunc,fsync; exit' TERM; "
 
 
+def last_shutdown(site: Site) -> str:
+    site.nodes[ONE].start()
+    return site.sh(ONE, "journalctl -b -1 -o short-monotonic --no-pager | grep -v 'kubelet\\[' | tail -n 250")
+
+
 def test_a_poweroff_under_pods_gives_their_volumes_to_the_other_node(new_site: Site) -> None:
+    """The lab's sandboxes ignore SIGTERM, so each pod has a process until systemd kills it."""
     site = new_site
     site.sh(ONE, SYSTEMD_DRIVER.strip())
     site.enforce()
@@ -39,7 +45,7 @@ def test_a_poweroff_under_pods_gives_their_volumes_to_the_other_node(new_site: S
     site.nodes[ONE].spawn("systemctl poweroff")
     site.nodes[ONE].wait_gone(400)
 
-    assert leases(site) == []
+    assert leases(site) == [], last_shutdown(site)
     assert site.array.read(raw.volume, 9 * 4096, 4) == b"last"
     site.pods.delete(*site.pods.names(), force=True)
     for claim, _, script in work:
