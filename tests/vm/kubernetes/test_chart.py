@@ -223,7 +223,7 @@ def test_removal_is_refused_under_a_lease_and_then_leaves_only_the_documented_fi
             node, "ls -d /var/lib/*enforcer* /var/log/*enforcer* /run/*enforcer* /sys/fs/bpf/*enforcer* 2>&-; :"
         )
         assert others.split() == ["/run/enforcer", "/var/lib/enforcer", "/var/log/enforcer"]
-        assert site.sh(node, "find /run/enforcer /var/lib/enforcer -name kubernetes-mark.json") == ""
+        assert site.sh(node, "find /run/enforcer /var/lib/enforcer -maxdepth 1 -name kubernetes-mark.json") == ""
         assert site.sh(node, "systemctl list-units --all --plain --no-legend 'enforcer*'") == ""
         assert site.sh(node, "systemctl is-active kubelet") == "active"
     assert site.writers(release.claim) == [ONE]

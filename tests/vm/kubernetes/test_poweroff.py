@@ -59,7 +59,7 @@ def test_a_poweroff_under_pods_gives_their_volumes_to_the_other_node(new_site: S
 
 def test_the_package_is_removed_without_leases_and_forgets_its_last_renewal(new_site: Site) -> None:
     """It goes on from the last case."""
-    site, marks = new_site, "find /run/enforcer /var/lib/enforcer -name kubernetes-mark.json"
+    site, marks = new_site, "find /run/enforcer /var/lib/enforcer -maxdepth 1 -name kubernetes-mark.json"
     assert "this node holds leases" in site.sh(TWO, "! dpkg -r mount-enforcer")
     assert len(site.sh(TWO, marks).split()) == 2
     site.pods.delete(*site.pods.names())
