@@ -33,7 +33,7 @@ from enforcer.cluster.manager.pacemaker_state import (
     read_configuration,
     read_state,
 )
-from enforcer.cluster.view import Fencing, Health, Opinion, Quorum, Site, Stance, Tool, Use
+from enforcer.cluster.view import ClusterView, Fencing, Health, Opinion, Quorum, Site, Stance, Tool, Use
 from enforcer.linux import distribution, run_async
 from enforcer.model import request_clock
 from enforcer.model.clock import boot_ns
@@ -245,6 +245,22 @@ class PacemakerView:
             return self._last
         except Unreadable as error:
             raise StoreUnavailable(str(error), hint="crm_mon -1") from None
+
+
+async def peers_for_agent(view: ClusterView, tid: int) -> frozenset[str]:
+    """Name the other nodes, if an agent asks for a start or stop, and corosync and the last look show all as present.
+
+    It names none for a start that has a look already, because that costs nothing and can vouch.
+    """
+    if not isinstance(view, PacemakerView) or (last := view._last) is None:
+        return frozenset()
+    who = await asyncio.to_thread(caller, tid)
+    if who.action not in STARTS | STOPS or (who.pid, who) in view._of_starts:
+        return frozenset()
+    with contextlib.suppress(StoreUnavailable):
+        if await view._corosync.votes() == last[0]:
+            return rules.present_peers(rules.Picture(*last[:3], lambda path: None, view._lease_store))
+    return frozenset()
 
 
 def _judged(fencing: Fencing, before: FenceDevices, now: FenceDevices) -> Fencing:

@@ -73,6 +73,15 @@ def membership(picture: Picture, me: Member) -> Opinion | None:
     return None if _is_quorate(picture) else unproven(picture)
 
 
+def present_peers(picture: Picture) -> frozenset[str]:
+    """Name the other nodes if the cluster has a quorum, and every node is online and in good order. Otherwise none."""
+    me, members, votes = picture.me, picture.state.members, picture.votes
+    is_whole = _is_quorate(picture) and votes.total >= votes.expected and all(m.online for m in members)
+    if me is None or not is_whole or membership(picture, me) or unproven(picture):
+        return frozenset()
+    return frozenset(m.name for m in members if m is not me)
+
+
 def is_quorum_waived(picture: Picture) -> bool:
     """Tell whether this side may act without a quorum, because every other node was fenced or has left in order."""
     return _relies_on_fencing(picture) and unproven(picture) is None

@@ -24,6 +24,7 @@ from enforcer.workflow.leasing.fencing import Fences
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
 from enforcer.workflow.pools.watch import PoolWatch
 from enforcer.workflow.requests._early_reads import EarlyReads
+from enforcer.workflow.requests._lease_decides import lease_decides
 from enforcer.workflow.requests._outdated_stage import refuse_outdated
 from enforcer.workflow.requests._shared_luks import SharedLuks
 from enforcer.workflow.requests.agreement import Agreement
@@ -73,7 +74,8 @@ def _make_judge(
     tables, devices, leases = core.tables, core.devices, core.leases
     whole = WholePool(core.client, leases, devices.table.pools, pools.readings)
     lease = LeaseStage(base.me.node, devices, leases, consent, fencings, fences, whole)
-    agreement = Agreement(consent, lease, volumes.wishes, DefaultWait(core.client, volumes.wishes))
+    decides = partial(lease_decides, consent, core.client.store, base.me.node)
+    agreement = Agreement(consent, lease, volumes.wishes, DefaultWait(core.client, volumes.wishes), decides)
     tools = ReservationTools(settings.fencing.reservation_tools, core.client, base.reserved, disks)
     of_volumes = volumes.stages(settings.lvm.programs, agreement)
     judge = Judge(

@@ -9,13 +9,13 @@ from dataclasses import replace
 
 from enforcer.cluster.claims import taken_by
 from enforcer.model.clock import boot_ns
-from enforcer.model.intent import Verdict
+from enforcer.model.intent import Source, Verdict
 from enforcer.model.lease import HeldLease
 from enforcer.model.request_clock import step
 from enforcer.workflow.requests.consent import Consent
 from enforcer.workflow.requests.default_wait import DefaultWait
 from enforcer.workflow.requests.lease_stage import LeaseStage
-from enforcer.workflow.requests.request import Request
+from enforcer.workflow.requests.request import NotYet, Request
 from enforcer.workflow.requests.volume_words import reworded
 from enforcer.workflow.volumes.wishes import Wishes
 
@@ -31,14 +31,23 @@ def soon_ns(request: Request) -> int:
 
 
 class Agreement:
-    """Asks the cluster manager first, for its objection costs no lease; then the store."""
+    """Asks the cluster manager first, for its objection costs no lease; then the store.
+
+    ``lease_decides(request)``: the manager need not be asked. It is asked after all if a mark on the disk objects.
+    """
 
     def __init__(
-        self, consent: Consent, lease: LeaseStage, wishes: Wishes | None = None, default_wait: DefaultWait | None = None
+        self,
+        consent: Consent,
+        lease: LeaseStage,
+        wishes: Wishes | None = None,
+        default_wait: DefaultWait | None = None,
+        lease_decides: Callable[[Request], Awaitable[bool]] | None = None,
     ) -> None:
         self.consent, self._lease = consent, lease
         self._wishes = wishes
         self._default_wait = default_wait
+        self._lease_decides = lease_decides
 
     async def possible(self, request: Request) -> Verdict | None:
         """Refuse what cannot be leased."""
@@ -51,9 +60,14 @@ class Agreement:
         """
         wait_until_ns = min(request.deadline_ns, boot_ns() + int(request.decision.wait_s * 1e9) * request.waits)
         seemed_gone: tuple[HeldLease, ...] = ()
+        lease_decides = self._lease_decides
         while True:
             tried_ns = boot_ns()
-            answer = await self.consent.ask(request) or await self._lease.take(request)
+            if lease_decides is None or not await lease_decides(request):
+                answer = await self.consent.ask(request) or await self._lease.take(request)
+            elif _is_vetoed(answer := await self._lease.take(request)):
+                lease_decides = None
+                continue
             if isinstance(answer, Verdict):
                 return answer
             if answer.at_once:
@@ -81,6 +95,10 @@ class Agreement:
             return False
         end_ns = soon_ns(request)
         return boot_ns() < end_ns and await self._default_wait.until_gone(request, refusal.blocking, tried_ns, end_ns)
+
+
+def _is_vetoed(answer: Verdict | NotYet) -> bool:
+    return (answer if isinstance(answer, Verdict) else answer.verdict).source is Source.VETO
 
 
 def _with_program(refusal: Verdict) -> Verdict:

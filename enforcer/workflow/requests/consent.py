@@ -127,3 +127,12 @@ async def starting_agent(consent: Consent, request: Request) -> int:
         return 0
     opinion = await consent._opinion(request)
     return who.pid if opinion.stance is Stance.VOUCHES and not opinion.by_volume else 0
+
+
+async def present_peers(consent: Consent, request: Request) -> frozenset[str]:
+    """Name Pacemaker's other nodes, if all are present and it would have to be read for the agent that asks."""
+    if consent._view.name != "pacemaker":
+        return frozenset()
+    from enforcer.cluster.manager.pacemaker import peers_for_agent  # a node without Pacemaker does not load it
+
+    return await peers_for_agent(consent._view, request.entry.tid)

@@ -26,14 +26,14 @@ BY_HAND = (Steps.add_a_lun, Steps.keep_a_mount_in_a_container, Steps.repair)
 ALL = (*UPKEEP, *SOME[1:], Steps.fail_a_stop, Steps.lose_all_power, *BY_HAND)
 REFUSALS = (
     *(Steps.mount_on_the_standby, Steps.use_by_hand_on_the_active_node, Steps.use_by_hand_in_maintenance),
-    *BY_HAND,
+    *(*BY_HAND, Steps.move_by_the_lease),
 )
 CASES = {
     ("system_id", "sqlite"): (*ALL, Steps.use_by_hand_in_maintenance),
     **{(name, guide.store): SOME for name, guide in GUIDES.items() if name != "system_id"},
     ("tagging", "sqlite"): (Steps.grow_and_snapshot, *SOME, Steps.reboot),  # ext4, and a stop that writes
-    ("system_id", "etcd"): ALL,
-    ("system_id", "sanlock"): ALL,
+    ("system_id", "etcd"): (Steps.move_by_the_lease, *ALL),
+    ("system_id", "sanlock"): (Steps.move_by_the_lease, *ALL),
 }
 
 

@@ -84,6 +84,15 @@ class Steps:
         if not self._site.guide.on_both:
             self.move()
 
+    def move_by_the_lease(self) -> None:
+        """With all nodes present, a shared store needs no word of Pacemaker for the agent's mount."""
+        site, (_, there) = self._site, self._roles
+        known = len(site.records(there))
+        self.move()
+        mounts = [each for each in site.records(there)[known:] if each["kind"] == "mount"]
+        assert mounts and not any("by the cluster" in each["reason"] for each in mounts), mounts
+        self.move()
+
     def grow_and_snapshot(self) -> None:
         """Leave the snapshot there, so that it goes through the next failover."""
         site, (here, _) = self._site, self._roles

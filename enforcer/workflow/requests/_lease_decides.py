@@ -1,0 +1,37 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Tells when an agent of Pacemaker needs only the lease, which spares its start the run of two programs.
+
+The lease is enough if no node could use the disk without one. Pacemaker has then not vouched for the use.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from enforcer.cluster.store import LeaseStore
+from enforcer.cluster.view import Opinion, Stance
+from enforcer.model.resource import Mode
+from enforcer.workflow.disks._owner_facts import OwnerFacts
+from enforcer.workflow.requests.consent import Consent, present_peers
+from enforcer.workflow.requests.request import Request
+
+_STORES = ("etcd", "sanlock")
+_STORE_S = 1.0  # a slower store leaves the caller's time to the usual way
+_UNREAD = Opinion(Stance.NO_OBJECTION, "the lease decides", is_for_agent=True)
+
+
+async def lease_decides(consent: Consent, store: LeaseStore, node: str, request: Request) -> bool:
+    """Return True, and write down that Pacemaker has no objection, if it need not be read."""
+    device, want = request.found.device, request.want
+    if device is None or store.name not in _STORES or want.mode is not Mode.EX or want.handover is not None:
+        return False
+    if not (present := await present_peers(consent, request)):
+        return False
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_STORE_S):
+            peers = await OwnerFacts(store, node).peers()
+        if present <= {peer.node for peer in peers if not peer.doubt(device.resources)}:
+            request.opinion = _UNREAD
+            return True
+    return False
