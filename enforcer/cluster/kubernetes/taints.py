@@ -25,17 +25,19 @@ from pathlib import Path
 from enforcer.cluster.kubernetes import ring
 from enforcer.cluster.kubernetes.api import Api
 from enforcer.cluster.kubernetes.disk_leases import DiskLeases
-from enforcer.cluster.kubernetes.records import NodeSession
+from enforcer.cluster.kubernetes.objects import Objects
+from enforcer.cluster.kubernetes.records import NodeDisk, NodeSession
 from enforcer.cluster.kubernetes.sessions import Sessions, is_news, node_path
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS
+from enforcer.model.disk_facts import uses_in
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Holder
 
 log = logging.getLogger(__name__)
 LOOKS_IN_TTL = 4
 _AHEAD = 3  # watchers whose sessions are read, so that the silence of nodes that die together is timed together
-_LONG_GONE_TTLS = 15  # after these, only a node with a lease is still watched
+_LONG_GONE_TTLS = 15  # after these, only a node with a disk in use is still watched
 _MOST_PLACED = 100  # sessions of an older version, in one sweep
 
 
@@ -47,6 +49,7 @@ class Taints:
         self._node = me.node
         self._sessions = Sessions(api, me)
         self._disk_leases = disk_leases
+        self._records = Objects(api, "NodeDisk", "node")
         self._pause_ns = int(ttl_s / LOOKS_IN_TTL * SECOND_NS)
         self._run_dir = run_dir
         self._within = ring.WHOLE >> 12  # it widens, so that no start lists a large cluster
@@ -54,7 +57,7 @@ class Taints:
         self._next_ns = 0
         self._trouble = ""
         self._turn = asyncio.Lock()  # the metrics look too
-        self._holders: set[str] = set()  # wards that have left with leases
+        self._holders: set[str] = set()  # wards that have left with disks in use
 
     async def watch(self, *, sweeps: bool) -> None:
         """Look at the wards, if that is due or this round sweeps. Raises nothing: no lease here depends on it."""
@@ -105,13 +108,18 @@ class Taints:
     def _is_suspect(self, session: NodeSession) -> bool:
         return session.saw_taint or self._is_silent(session)
 
-    async def _holds_leases(self, node: str, *, sweeps: bool) -> bool:
+    async def _holds_disks(self, node: str, *, sweeps: bool, has_node: bool) -> bool:
         """Ask at once, because a disk may wait for the node's retirement. Ask again only in a sweep."""
         if sweeps or node not in self._holders:
             self._holders.discard(node)
-            if await self._disk_leases.all(node, since=0):
+            if await self._disk_leases.all(node, since=0) or (has_node and await self._uses_data_disk(node)):
                 self._holders.add(node)
         return node in self._holders
+
+    async def _uses_data_disk(self, node: str) -> bool:
+        """A disk without a rule has no lease, and waits for the taint as well."""
+        found = await self._records.decoded(node, NodeDisk.read, NodeDisk.read)  # a damaged one counts as empty
+        return found is not None and any(not use.system for use in uses_in(found.entries))
 
     def _watches(self, session: NodeSession) -> bool:
         return ring.WATCHING in session.stored.metadata["labels"] and not self._is_silent(session)
@@ -128,7 +136,7 @@ class Taints:
             return False
         # Few administrators retire the nodes that an autoscaler has deleted or stopped.
         has_left = found is None or self._sessions.still_s(ward) >= _LONG_GONE_TTLS * ward.ttl_s
-        return is_gone and has_left and not await self._holds_leases(node, sweeps=sweeps)
+        return is_gone and has_left and not await self._holds_disks(node, sweeps=sweeps, has_node=found is not None)
 
 
 def _is_open(session: NodeSession) -> bool:

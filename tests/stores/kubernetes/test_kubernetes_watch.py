@@ -14,6 +14,7 @@ from test_kubernetes_cleans import unmounted
 from enforcer.cluster.kubernetes import disk_leases, looks, ring, session, sessions, standing, taints
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import ROUND_S
+from enforcer.model.disk_facts import USE
 from enforcer.model.errors import StoreUnavailable
 
 RENEW_S = 10
@@ -211,6 +212,22 @@ def test_nodes_that_are_gone_for_good_cost_nothing_until_one_returns(kubernetes,
             c.taint(node.holder.node)
         await time.passes(54)
         assert {deleted.holder.node, holder.holder.node} <= await fenced(watcher)
+
+    play(kubernetes, scenario)
+
+
+@pytest.mark.parametrize(("use", "is_watched"), [("data", True), ("system", False)])
+def test_a_short_taint_counts_long_after_the_loss_of_a_node_that_used_a_data_disk(kubernetes, time, use, is_watched):
+    async def scenario(c):
+        watcher, dead = await in_ring_order(c, 2)
+        time.run(watcher)
+        await dead.store.publish(frozenset({"a", f"{USE}{use}:a"}), "p")
+        for pause_s in (0, 900):
+            time.now_s += pause_s
+            await time.passes(2 * ROUND_S)
+        c.taint("node-1")
+        await time.passes(ROUND_S)
+        assert await fenced(watcher) == ({"node-1"} if is_watched else set())
 
     play(kubernetes, scenario)
 
