@@ -87,7 +87,7 @@ HERE = debian_programs.this_machine()  # its release is what "cluster" runs
 ELSEWHERE = next(release for release in RELEASES if release != HERE)
 STORES = ("tests/stores", "-n", WORKERS, "--dist", "worksteal", "--hypothesis-seed=0")
 SANLOCK = "tests/cluster/test_sanlock_machines.py"  # the only file there that boots virtual machines
-KUBERNETES_FAULTS = "tests/stores/kubernetes/test_kubernetes_faults.py"
+KUBERNETES = "tests/stores/kubernetes"
 _QUICK_UNIT = "not thorough and not hypothesis"
 _BY_FILE = ("--dist", "loadfile", "--no-loadscope-reorder")
 QUICK: dict[str, Suite] = {
@@ -137,8 +137,8 @@ SIDE_BY_SIDE: dict[str, Suite] = {
     "cluster": pytest("tests/cluster", f"--ignore={SANLOCK}"),
     **{f"cluster-{release}": pytest("tests/cluster", "--release", release) for release in RELEASES},
     "sanlock": pytest(SANLOCK),
-    "sanlock-faults": pytest(*STORES, "-m", "soak", f"--ignore={KUBERNETES_FAULTS}"),
-    "kubernetes-faults": pytest(KUBERNETES_FAULTS),
+    "sanlock-faults": pytest(*STORES, "-m", "soak", f"--ignore={KUBERNETES}"),
+    "kubernetes-faults": pytest(KUBERNETES, "-m", "soak"),
     "model": model,
     "site": pytest("tests/site"),
     "long-simulation": program("tools.simulation", "--seeds", "500", "--jobs", "1"),
