@@ -30,6 +30,7 @@ from enforcer.daemon.assembly import Start
 from enforcer.daemon.rounds import reconcile
 from enforcer.daemon.service import Service
 from enforcer.keeper import duties
+from enforcer.kernel import abi
 from enforcer.lost import single_instance
 from tools.rig import many_luns
 from tools.rig.disks import Disks
@@ -56,6 +57,12 @@ class WholeNode:
 
     async def umount(self) -> None:
         await self._gate.close(many_luns.numbers(1)[0])
+
+    async def end_use(self) -> None:
+        """Unmount a disk that is not guarded any more, so that its entry never becomes free."""
+        dev = many_luns.numbers(1)[0]
+        self._gate.tables.ledger.put(dev.to_kernel(), abi.Ledger())
+        self._gate.tell(abi.EventKind.USE_END, dev)
 
     async def typed(self, *words: str) -> str:
         """Run this version's command."""

@@ -135,7 +135,9 @@ def test_the_disk_of_a_dead_node_follows_its_taint_and_its_records_end_with_its_
     cluster.admin("DELETE", f"/api/v1/nodes/{dead.name}")
     taker.until(lambda: "node-2 is retired" in (taker.place / "log/audit.jsonl").read_text(), "the retirement")
     assert not taker.listed(dead.name)
-    taker.ask("umount")
+    taker.until(lambda: not answer("who", socket=taker.socket)["devices"][0]["seen_by"], "a disk of its own")
+    assert taker.listed(taker.name)["leases"] == 1
+    taker.ask("end_use")
     taker.until(lambda: not taker.listed(taker.name)["leases"], "the release")
     assert taker.ask("mount") == 0
 
