@@ -14,6 +14,7 @@ import io
 import json
 import logging
 import sys
+import time
 from collections.abc import Callable, Coroutine
 from functools import partial
 from pathlib import Path
@@ -37,6 +38,7 @@ from tools.rig.uevents import Uevents
 
 log = logging.getLogger("lab")
 RECORD_S = 10.0  # for the audit log to get a refusal
+BOOT_NS = 10_000_000_000  # from the kernel's start to that of the keeper
 
 
 class _Running(NamedTuple):
@@ -168,11 +170,19 @@ def _refusal(audit: Path, offset: int) -> str:
     return next((f"{x['reason']} [{x['remedy']}]" for x in records if x.get("effect") == "refuse"), "")
 
 
+def _clock_of_this_boot() -> Callable[[int], int]:
+    """A ``clock_gettime_ns`` whose boot clock has just begun. The keeper is more patient soon after a boot."""
+    real = time.clock_gettime_ns
+    booted_ns = real(time.CLOCK_BOOTTIME) - BOOT_NS
+    return lambda clock: real(clock) - booted_ns * (clock == time.CLOCK_BOOTTIME)
+
+
 async def _main(place: Path, system_uuid: str) -> None:
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     log.info("boot %s", (place / "boot-id").read_text())
     (place / "run").mkdir()
     with (
+        mock.patch("time.clock_gettime_ns", _clock_of_this_boot()),
         mock.patch("enforcer.cluster.identity._BOOT_ID", place / "boot-id"),
         mock.patch("enforcer.daemon.control._uid", lambda _: 0),  # whoever runs the lab is this machine's root
     ):
