@@ -1,0 +1,41 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A disk that only fenced nodes see stays leased from round to round."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+
+from enforcer.daemon.rounds._fenced_peers import FencedPeers
+from enforcer.model._fenced_nodes import FencedNodes
+from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.policy import parse
+from enforcer.policy.engine import guards
+from enforcer.workflow.disks.other_nodes import OtherNodes
+
+LUN = "wwn-0x5000c50015ea71ac"
+DISK = Device(DevNum(8, 16), "sdb", (ResourceId(LUN),), (LUN,))
+
+
+def test_a_rule_for_only_some_uses_does_not_bring_the_refusal_of_the_others_back(tmp_path):
+    (tmp_path / "10-a.toml").write_text(f'[[rule]]\nid = "x"\non = ["mount"]\nmatch.device = "{LUN}"\n')
+    policy, others = parse.load([tmp_path]), OtherNodes(unknown=False, alone=False)
+    others.learn({LUN: frozenset({"dead"})}, others.names)
+    catalogue = SimpleNamespace(changes=0, judgements=0, known={}, numbers_on=lambda _: [DISK.dev])
+
+    async def judge_again(numbers):
+        for dev in numbers:
+            facts = others.facts(DISK, "")
+            catalogue.known[dev] = SimpleNamespace(device=DISK, facts=facts, guarding=guards(policy, DISK, facts))
+            catalogue.judgements += 1
+
+    async def scenario():
+        classifier = SimpleNamespace(judge_again=judge_again)
+        devices = SimpleNamespace(catalogue=catalogue, seen=others.seen, other_nodes=others, classifier=classifier)
+        rounds = FencedPeers(devices, SimpleNamespace(now=policy), tuple, lambda seen: asyncio.sleep(0, seen), 0)
+        await judge_again([DISK.dev])
+        for _ in range(3):
+            await rounds.hear(())
+            assert isinstance(others.seen_by(DISK), FencedNodes)
+
+    asyncio.run(scenario())
