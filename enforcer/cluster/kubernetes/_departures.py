@@ -26,7 +26,7 @@ from enforcer.cluster.kubernetes.stances import state_in
 from enforcer.cluster.kubernetes.standing import Standing
 from enforcer.model import disk_facts
 from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import Holder, Lease
+from enforcer.model.lease import UNHEARD, Holder, Lease
 from enforcer.model.node_state import Gate, Guard
 
 log = logging.getLogger(__name__)
@@ -170,11 +170,16 @@ class Departures:
 
 
 def _is_fenced(session: NodeSession) -> bool:
-    return session.holder.boot_id in session.fenced
+    return session.holder.boot_id in session.fenced or _is_off_since_a_rebuild(session)
 
 
 def _is_over(session: NodeSession, boot_id: str) -> bool:
-    return boot_id in session.fenced or session.holder.follows(boot_id)
+    return boot_id in session.fenced or session.holder.follows(boot_id) or _is_off_since_a_rebuild(session)
+
+
+def _is_off_since_a_rebuild(session: NodeSession) -> bool:
+    """That confirmation is for all boots of the node. A renewal clears ``unheard``."""
+    return bool(session.unheard) and UNHEARD + session.unheard in session.fenced
 
 
 def _was_drained(record: NodeDisk) -> bool:

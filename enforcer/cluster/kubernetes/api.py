@@ -90,13 +90,16 @@ class Api:
         """Read one object, linearizably. None if the server knows its kind and not the object."""
         return await self.send("GET", path, otherwise=("NotFound",))
 
-    async def items(self, path: str, query: Mapping[str, str], *, since: int | None = None) -> list[Json]:
+    async def items(
+        self, path: str, query: Mapping[str, str], *, since: int | None = None, page: int = 0
+    ) -> list[Json]:
         """List objects, linearizably unless ``since`` is given. Before 1.31 or with an old etcd, that reads them all.
 
         ``since``: 0, or a version of an object of this kind. The list comes from the server's memory, and is no older.
+        ``page``: objects in one answer, for a kind whose objects are small.
         """
         # With a selector, a limit would only make the server scan in more steps.
-        asked = dict(query or {"limit": str(PAGE)})
+        asked = dict(query or {"limit": str(page or PAGE)})
         if since is not None:
             asked = {**query, "resourceVersion": str(since), "resourceVersionMatch": "NotOlderThan"}
         found: list[Json] = []

@@ -116,9 +116,11 @@ class Objects:
         stand_in: Callable[[Stored], _T | None],
         labelled: str = "",
         since: int | None = None,
+        page: int = 0,
     ) -> list[_T]:
         """List as :meth:`all` does, and decode as :meth:`decoded` does."""
-        items = await self._api.items(self._path, {"labelSelector": labelled} if labelled else {}, since=since)
+        query = {"labelSelector": labelled} if labelled else {}
+        items = await self._api.items(self._path, query, since=since, page=page)
         return [self._decoded(item, decode, stand_in) for item in items]
 
     def _decoded(

@@ -161,7 +161,7 @@ class KubernetesSession:
             renewed=utc_now(),
             sawTaint=saw_taint,
             machine=uuid and {me.boot_id: uuid},
-            **dict.fromkeys(("untainted", "unheard", "retired")),
+            **dict.fromkeys(("untainted", "unheard", "retired", "names")),
         )
         if done is not None:
             self._renewed_ns = self._deadlines.renewed_ns(self._renewed_ns, sent_ns, boot_ns())

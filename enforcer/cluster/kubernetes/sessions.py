@@ -34,6 +34,7 @@ from enforcer.model.lease import UNREADABLE, Holder
 
 log = logging.getLogger(__name__)
 TAINT = "node.kubernetes.io/out-of-service"
+_PAGE = 2000  # the sessions of retired nodes stay, and must not add requests to a grant that reads marks
 _CLOSE_NS = 90_000_000_000  # three sweeps
 
 
@@ -67,7 +68,8 @@ class Sessions:
 
     async def all(self, *, lenient: bool = False) -> list[NodeSession]:
         asked_ns = boot_ns()
-        listed = await self._objects.all_decoded(NodeSession.read, self._unknown if lenient else lambda _: None)
+        stand_in = self._unknown if lenient else lambda _: None
+        listed = await self._objects.all_decoded(NodeSession.read, stand_in, page=_PAGE)
         found = [self._saw(each, asked_ns) for each in listed]
         self._last = {each.holder.node: self._last[each.holder.node] for each in found}
         return found

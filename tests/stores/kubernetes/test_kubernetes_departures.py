@@ -20,6 +20,7 @@ from enforcer.model import node_state
 from enforcer.model.deadlines import ROUND_S
 from enforcer.model.disk_facts import ANY_LUN, Published, UnleasedUse
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
+from enforcer.model.lease import UNHEARD
 from enforcer.model.node_state import Gate, Guard, LunGuard, NodeState
 from enforcer.model.resource import Mode, ResourceId
 from enforcer.workflow.disks._owner_facts import OwnerFacts
@@ -324,6 +325,49 @@ def test_one_node_looks_after_each_that_has_left_and_covers_for_dead_nodes_and_t
     play(kubernetes, scenario)
 
 
+def test_a_node_that_was_confirmed_off_for_a_rebuild_is_retired_unless_it_has_renewed_since(
+    kubernetes, time, monkeypatch
+):
+    monkeypatch.setattr(rebuild, "SLACK_S", -1000)
+
+    async def scenario(c):
+        uses = frozenset({UnleasedUse(ResourceId("a"), system=False)})
+        stays, off, back = [await joined(c, name, "a", uses=uses) for name in ("stays", "off", "back")]
+        time.run(stays)
+        delete_nodes(c, off, back)
+        await stays.store._parts.stops.stop("it was restored")
+        await report(stays)
+        stop = (await stays.store._parts.stops.read()).stop
+        for name in ("off", "back"):
+            await stays.store.fence_confirm(name, UNHEARD + stop, "root", force=True)
+        await stays.store.rebuilder().rebuild(force=False)
+        await back.session.renew(budget_s=30)
+        for _ in range(2):
+            await watch_for(time, 45)
+        await departures(stays).look()
+        assert await known(stays) == {"stays", "back"}
+
+    play(kubernetes, scenario)
+
+
+def test_the_other_names_of_a_retired_node_do_not_pass_to_its_successor(kubernetes, time):
+    async def scenario(c):
+        stays, drained = await joined(c, "stays"), await joined(c, "gone", host="first-machine")
+        time.run(stays)
+        delete_nodes(c, drained)
+        await watch_for(time, 45)
+        assert await departures(stays).retire("gone")
+        successor = await c.boot("gone", boot="another", after=(), opens=False)
+        await successor.session._sessions.get("gone")
+        time.now_s += 45
+        await successor.session.open()
+        await fence(stays, successor)
+        await stays.store.retire("gone")
+        assert not any("first-machine" in peer.names for peer in await OwnerFacts(stays.store, "stays").peers())
+
+    play(kubernetes, scenario)
+
+
 @pytest.mark.parametrize("count", [6, pytest.param(200, marks=pytest.mark.soak)])
 def test_nodes_that_have_come_and_gone_cost_no_request_and_no_rebuild_asks_for_them(
     kubernetes, time, monkeypatch, count
@@ -346,6 +390,8 @@ def test_nodes_that_have_come_and_gone_cost_no_request_and_no_rebuild_asks_for_t
             await tell(stays, "a", guard=Guard.ENFORCE)
             granted = await stays.must_take("a")
             assert not await stays.store.has_unleased_uses(["a"])
+            owners = OwnerFacts(stays.store, "stays")  # for a disk with another node's mark
+            await owners.silent((), (), await owners.peers(), [], [])
             for_grant = len(wire.requests)
             await sweep(stays)
             await looks.look()
