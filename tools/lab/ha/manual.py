@@ -93,8 +93,13 @@ def repair(site: Site, nodes: Sequence[Debian]) -> None:
 
 
 def add_rule(site: Site) -> None:
-    """Give a new LUN its rule. Raises AssertionError."""
-    _follow(site, _section("## Add a LUN", "docs/enforcing.md"))
+    """Give a new LUN its rule, with the page's way for a torn audit log. Raises AssertionError, CommandFailed."""
+    generate, promote = _section("## Add a LUN", "docs/enforcing.md")
+    _follow(site, [generate])
+    for node in site.nodes:
+        if not (done := node.run(promote.text, 900)).ok:
+            assert "records of the audit log are missing" in done.out, done
+            site.sh(node, f"{promote.text} --since 0s")
 
 
 def upgrade(site: Site, node: Debian) -> None:
