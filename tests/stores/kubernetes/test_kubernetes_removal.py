@@ -83,7 +83,7 @@ def test_a_detach_keeps_them_and_so_does_a_removal_that_leaves_a_lease_behind(ku
     command = [sys.executable, "-c", program, "--config", node.place / "enforcer.toml", "--detach"]
     subprocess.run(command, check=True, timeout=120)
     package.remove()
-    said = next(line for line in capsys.readouterr().err.splitlines() if "it may still hold leases" in line)
     assert marks(node) == ["run", "state"]
+    said = next(line for line in capsys.readouterr().err.splitlines() if "it may still hold leases" in line)
     assert {*map(Path, shlex.split(said.partition("rm -f ")[2]))} == {*node.place.glob(f"*/{mark.FILE}")}
     assert "went back in time" in joins_an_empty_store(kubernetes, node)
