@@ -74,8 +74,9 @@ class Verbs:
         self._uevents = Uevents()
         start = Start(chosen, root=root, disks=Disks(root), uevents=self._uevents)
         service = Service(start, self._gate.in_force(), lambda: ready.set_result(None))
-        task = self._run(program, service.run(), service.stop)
-        await asyncio.wait([task, ready], return_when=asyncio.FIRST_COMPLETED)
+        async with self._turn:  # until it serves, the gate would ask the daemon that has ended
+            task = self._run(program, service.run(), service.stop)
+            await asyncio.wait([task, ready], return_when=asyncio.FIRST_COMPLETED)
         if task.done():
             task.result()
         self._gate.adopted = True
