@@ -12,7 +12,6 @@ from tools.lab.ha.site import Site, host
 
 _ID = "logs"
 _HERE = "/srv/logs"
-_FINDING = "resource-disk-unguarded"
 _MOVE = f"crm_resource -Q -r {_ID} --move --node {{}}"
 _ROLE = f"crm_resource -Q -r {_ID} --meta -p target-role -v {{}}"
 # Its copy of the mount outlives the agent's umount, and it keeps writing.
@@ -44,14 +43,15 @@ class AddedLun:
 
     def await_finding(self, is_shown: bool) -> None:
         """Wait until the status of both nodes says, or no longer says, that no rule names the LUN."""
+        code = "resource-disk-unguarded" if self._site.store == "sqlite" else "lun-without-rule"
         for node in self._site.nodes:
 
             def is_right(node: Debian = node) -> bool:
                 found = json.loads(node.run("enforcer status --json", 300).out)["findings"]
                 self._site.lab.say(f"{node.name} has the findings {found}")
-                return is_shown == any(x["code"] == _FINDING and self._volume.lun in str(x) for x in found)
+                return is_shown == any(x["code"] == code and self._volume.lun in str(x) for x in found)
 
-            pace.until(180, is_right, f"{_FINDING} on {node.name} is not {is_shown}", every_s=5)
+            pace.until(180, is_right, f"{code} on {node.name} is not {is_shown}", every_s=5)
 
     def move(self, node: Debian) -> None:
         """Start the resource on this node, whether it runs elsewhere or is stopped."""
