@@ -11,7 +11,7 @@ from enforcer.model.lease import NodeRecord
 
 
 @runtime_checkable
-class TellsRetired(Protocol):
+class _TellsRetired(Protocol):
     """A look at such a store."""
 
     def retired(self) -> Sequence[NodeRecord]:
@@ -21,4 +21,4 @@ class TellsRetired(Protocol):
 async def nodes_with_retired(store: LeaseStore) -> Sequence[NodeRecord]:
     """List the nodes as ``LeaseStore.nodes`` does, and the retired ones too. Raises StoreUnavailable."""
     seen = await look(store) if isinstance(store, TellsNearby) else store
-    return [*await seen.nodes(), *(seen.retired() if isinstance(seen, TellsRetired) else ())]
+    return [*await seen.nodes(), *(seen.retired() if isinstance(seen, _TellsRetired) else ())]

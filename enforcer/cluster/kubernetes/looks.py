@@ -51,7 +51,7 @@ class Look:
 
 @dataclass(frozen=True, slots=True)
 class _WholeLook(Look):
-    """See TellsRetired."""
+    """It tells the other names of retired nodes too: see ``cluster/_retired_names.py``."""
 
     sessions: Sequence[NodeSession]
 
