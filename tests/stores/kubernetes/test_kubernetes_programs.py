@@ -15,6 +15,7 @@ from lab_lease_nodes import SETTINGS, Node
 from lab_waiting import LONG_S
 
 from enforcer._control_client import Client
+from enforcer.cluster import identity
 from enforcer.cluster.kubernetes.node_label import LABEL
 from tools.lab import pace
 
@@ -54,7 +55,7 @@ def store_of(node):
 def test_a_store_that_was_emptied_is_stopped_and_rebuilt_and_the_holder_runs_on(kubernetes, boot, tmp_path):
     plugin = Plugin(tmp_path / "plugin")  # node-2 has no certificate, as on EKS
     plugin.prints(token=kubernetes.plane.tokens["system:node:node-2"])
-    kubernetes.admin("POST", "/api/v1/nodes", {"metadata": {"name": "node-2"}})
+    kubernetes.register("node-2", identity.boot_id())
     one, two = boot("node-1"), boot("node-2", plugin)
     until(lambda: not store_of(one).get("joining") and not store_of(two).get("joining"), "the nodes do not join")
     until(lambda: LABEL in kubernetes.admin("GET", "/api/v1/nodes/node-2")["metadata"].get("labels", ()), "no label")
