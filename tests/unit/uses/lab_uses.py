@@ -146,7 +146,9 @@ def each_way(where: Path) -> dict[str, Any]:
     }
     mount(db / "wal", "server:/export")
     (where / "kept").touch()
-    run("unshare", f"--mount={where / 'kept'}", "true")
+    # Only a namespace with a higher id can be bound, and Linux 6.18 gives each CPU its own range of ids.
+    binds = (["taskset", "-c", str(cpu), "unshare", f"--mount={where}/kept", "true"] for cpu in os.sched_getaffinity(0))
+    assert any(subprocess.run(command, capture_output=True, check=False).returncode == 0 for command in binds)
     (where / "link").symlink_to("db")
     spellings = [f"{db}/", f"{where}/link", f"{db}/below", f"{db}/data"]
     return {
