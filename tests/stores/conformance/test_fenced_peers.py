@@ -82,7 +82,7 @@ class Machine(Whole):
 
 
 @pytest.mark.parametrize("cluster", [pytest.param("kubernetes", marks=SOAK), *OTHER_STORES], indirect=True)
-def test_a_disk_that_both_refuse_is_leased_while_the_other_node_is_fenced(cluster, stack, tmp_path):  # noqa: F811
+def test_a_disk_that_both_refuse_is_leased_while_the_other_node_is_fenced(cluster, stack, tmp_path):  # noqa: F811, a fixture
     one, two = (Machine(cluster, number, tmp_path, stack).boot() for number in (1, 2))
     for node in (one, two):
         node.until(node.refuses, "a refusal")
@@ -107,7 +107,7 @@ def test_a_disk_that_both_refuse_is_leased_while_the_other_node_is_fenced(cluste
 
 
 @pytest.mark.parametrize("cluster", OTHER_STORES, indirect=True)
-def test_a_disk_stays_refused_that_a_fenced_node_would_mount_unasked_at_boot(cluster, stack, tmp_path):  # noqa: F811
+def test_a_disk_stays_refused_that_a_fenced_node_would_mount_unasked_at_boot(cluster, stack, tmp_path):  # noqa: F811, a fixture
     dead = Machine(cluster, 2, tmp_path, stack)
     dead.write_policy("off")  # without a rule, its very first record would still call the disk guarded
     dead.boot().power_off()
@@ -123,7 +123,7 @@ def test_a_disk_stays_refused_that_a_fenced_node_would_mount_unasked_at_boot(clu
 
 @pytest.mark.parametrize("cluster", ["kubernetes"], indirect=True)
 @pytest.mark.parametrize("version", ["today's", pytest.param("0.5.0", marks=SOAK)])
-def test_the_disk_of_a_dead_node_follows_its_taint_and_its_records_end_with_its_node(cluster, stack, tmp_path, version):  # noqa: F811
+def test_the_disk_of_a_dead_node_follows_its_taint_and_its_records_end_with_its_node(cluster, stack, tmp_path, version):  # noqa: F811, a fixture
     dead = Machine(cluster, 2, tmp_path, stack).boot(code=unpacked(V0_5, tmp_path) if version == "0.5.0" else ROOT)
     assert dead.ask("mount") == 0
     dead.power_off()
@@ -146,7 +146,7 @@ def test_the_disk_of_a_dead_node_follows_its_taint_and_its_records_end_with_its_
 @pytest.mark.parametrize("cluster", ["kubernetes"], indirect=True)
 @pytest.mark.parametrize("version", ["today's", "0.5.0"])
 @pytest.mark.parametrize("has_rule", [False, True], ids=["in the way", "in nobody's way"])
-def test_a_drained_node_is_retired_and_one_with_a_mount_is_not(cluster, stack, tmp_path, version, has_rule):  # noqa: F811
+def test_a_drained_node_is_retired_and_one_with_a_mount_is_not(cluster, stack, tmp_path, version, has_rule):  # noqa: F811, a fixture
     code = unpacked(V0_5, tmp_path) if version == "0.5.0" else ROOT
     busy, drained, taker = (Machine(cluster, number, tmp_path, stack) for number in (3, 2, 1))
     for node in (busy, drained, taker) if has_rule else ():
