@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
+from types import SimpleNamespace
 
 import pytest
 from lab_waiting import LONG_S
@@ -40,14 +41,15 @@ def test_only_a_slow_loop_gets_a_second_limit(computes: bool, monkeypatch: pytes
     meals_s = list[float]()
     monkeypatch.setenv("NOTIFY_SOCKET", "")
     monkeypatch.setattr(signals, "time", clock)
+    # The real one compares counters that grow in real time, of which this clock lets almost none pass.
+    monkeypatch.setattr(signals, "Activity", lambda _pid: SimpleNamespace(works=lambda: computes))
     monkeypatch.setattr(signals, "notify", lambda _state: meals_s.append(clock.now_s))
 
-    async def stall() -> None:
+    async def stall() -> list[float]:
         signals.feed_watchdog(LIMIT_S)
         clock.stalled.set()
-        while computes and not clock.over.is_set():
-            pass
-        clock.over.wait(LONG_S)
+        assert clock.over.wait(LONG_S)
+        return list(meals_s)  # once the loop runs again, it feeds by itself
 
-    asyncio.run(stall())
-    assert 0 < meals_s[-1] <= LIMIT_S if computes else meals_s[-1] == 0
+    last_s = asyncio.run(stall())[-1]
+    assert last_s == (LIMIT_S if computes else 0)
