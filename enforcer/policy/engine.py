@@ -290,6 +290,11 @@ def guards(policy: Policy, device: Device, facts: Facts = NO_FACTS) -> Guarding:
     )
 
 
+def left_to_multi_attached(policy: Policy, device: Device, facts: Facts) -> bool:
+    """True if that default decides some use of a device, although a stricter rule may decide the others."""
+    return not device.system and any(each.default == "multi_attached" for each in _possible(policy, device, facts))
+
+
 def copy_rule(policy: Policy, device: Device) -> Rule | None:
     """Find the rule that calls a device a copy. Only the first one counts that surely fits it and wants a lease."""
     reached = filter(None, (policy.rule(each.rule) for each in _possible(policy, device, NO_FACTS)))

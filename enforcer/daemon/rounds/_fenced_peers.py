@@ -10,18 +10,17 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from enforcer.cluster.store import LeaseStore
-from enforcer.model._fenced_nodes import FencedNodes
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import HeldLease, NodeRecord
 from enforcer.model.resource import ResourceId
 from enforcer.model.roster import boot_of
+from enforcer.policy.engine import left_to_multi_attached
 from enforcer.policy.rules import MultiAttached
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks._peers import peers_in
 from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.known import Known
 from enforcer.workflow.disks.other_nodes import note_fenced
 
 log = logging.getLogger(__name__)
@@ -82,15 +81,11 @@ class FencedPeers:
             return {}
         catalogue, seen = self._devices.catalogue, self._devices.seen()
         if self._judged != (now := (catalogue.changes, catalogue.judgements)):
-            by_default = (x.device for x in catalogue.known.values() if _is_by_default(x))
+            shared = (x for x in catalogue.known.values() if x.facts.seen_by)
+            by_default = (x.device for x in shared if left_to_multi_attached(self._policy.now, x.device, x.facts))
             self._without_rule = {r.lun: seen[r.lun] for x in by_default for r in x.resources if r.lun in seen}
             self._judged = now
         return self._without_rule
-
-
-def _is_by_default(known: Known) -> bool:
-    """Once the default leases too, a rule for only some uses hides it."""
-    return known.guarding.default == "multi_attached" or isinstance(known.facts.seen_by, FencedNodes)
 
 
 async def guarded_and_fenced(store: LeaseStore, records: Callable[[], Sequence[NodeRecord]], seen: Seen) -> Seen:

@@ -6,6 +6,8 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 
+import pytest
+
 from enforcer.daemon.rounds._fenced_peers import FencedPeers
 from enforcer.model._fenced_nodes import FencedNodes
 from enforcer.model.resource import Device, DevNum, ResourceId
@@ -15,10 +17,20 @@ from enforcer.workflow.disks.other_nodes import OtherNodes
 
 LUN = "wwn-0x5000c50015ea71ac"
 DISK = Device(DevNum(8, 16), "sdb", (ResourceId(LUN),), (LUN,))
+RULE = f'[[rule]]\nid = "x"\nmatch.device = "{LUN}"\n'
 
 
-def test_a_rule_for_only_some_uses_does_not_bring_the_refusal_of_the_others_back(tmp_path):
-    (tmp_path / "10-a.toml").write_text(f'[[rule]]\nid = "x"\non = ["mount"]\nmatch.device = "{LUN}"\n')
+@pytest.mark.parametrize(
+    ("text", "is_asked_for"),
+    [
+        (f'{RULE}on = ["mount"]\n', True),
+        (f'{RULE}on = ["swap"]\nverdict = "refuse"\n', True),
+        (f'[defaults]\nmulti_attached = "audit"\n{RULE}on = ["mount"]\n', True),
+        (f'{RULE}on = ["mount", "swap", "write-open", "dm-load", "loop"]\n', False),
+    ],
+)
+def test_the_store_is_asked_for_fencings_whenever_a_rule_leaves_some_use_to_the_default(tmp_path, text, is_asked_for):
+    (tmp_path / "10-a.toml").write_text(text)
     policy, others = parse.load([tmp_path]), OtherNodes(unknown=False, alone=False)
     others.learn({LUN: frozenset({"dead"})}, others.names)
     catalogue = SimpleNamespace(changes=0, judgements=0, known={}, numbers_on=lambda _: [DISK.dev])
@@ -36,6 +48,6 @@ def test_a_rule_for_only_some_uses_does_not_bring_the_refusal_of_the_others_back
         await judge_again([DISK.dev])
         for _ in range(3):
             await rounds.hear(())
-            assert isinstance(others.seen_by(DISK), FencedNodes)
+            assert isinstance(others.seen_by(DISK), FencedNodes) == is_asked_for
 
     asyncio.run(scenario())
