@@ -28,17 +28,20 @@ from enforcer.cluster.kubernetes.disk_leases import DiskLeases
 from enforcer.cluster.kubernetes.objects import Objects
 from enforcer.cluster.kubernetes.records import NodeDisk, NodeSession
 from enforcer.cluster.kubernetes.sessions import Sessions, is_news, node_path
+from enforcer.cluster.kubernetes.stances import state_in
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.disk_facts import uses_in
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Holder
+from enforcer.model.node_state import Guard, LunGuard
 
 log = logging.getLogger(__name__)
 LOOKS_IN_TTL = 4
 _AHEAD = 3  # watchers whose sessions are read, so that the silence of nodes that die together is timed together
-_LONG_GONE_TTLS = 15  # after these, only a node with a disk in use is still watched
+_LONG_GONE_TTLS = 15  # after these, only a node that keeps a disk from the others is still watched
 _MOST_PLACED = 100  # sessions of an older version, in one sweep
+_UNGUARDED = LunGuard(Guard.OFF)
 
 
 class Taints:
@@ -57,7 +60,7 @@ class Taints:
         self._next_ns = 0
         self._trouble = ""
         self._turn = asyncio.Lock()  # the metrics look too
-        self._holders: set[str] = set()  # wards that have left with disks in use
+        self._holders: set[str] = set()  # wards that have left, and keep disks from the others
 
     async def watch(self, *, sweeps: bool) -> None:
         """Look at the wards, if that is due or this round sweeps. Raises nothing: no lease here depends on it."""
@@ -112,14 +115,18 @@ class Taints:
         """Ask at once, because a disk may wait for the node's retirement. Ask again only in a sweep."""
         if sweeps or node not in self._holders:
             self._holders.discard(node)
-            if await self._disk_leases.all(node, since=0) or (has_node and await self._uses_data_disk(node)):
+            if await self._disk_leases.all(node, since=0) or (has_node and await self._has_disk_without_rule(node)):
                 self._holders.add(node)
         return node in self._holders
 
-    async def _uses_data_disk(self, node: str) -> bool:
-        """A disk without a rule has no lease, and waits for the taint as well."""
+    async def _has_disk_without_rule(self, node: str) -> bool:
+        """Such a disk has no lease, but is refused elsewhere until the taint. That holds for an unused one too."""
         found = await self._records.decoded(node, NodeDisk.read, NodeDisk.read)  # a damaged one counts as empty
-        return found is not None and any(not use.system for use in uses_in(found.entries))
+        if found is None:
+            return False
+        uses, state = uses_in(found.entries), state_in(found.entries, found.holder.boot_id)
+        unguarded = {lun for lun in found.sees if state and state.guards.get(lun, _UNGUARDED).whole is Guard.OFF}
+        return any(not use.system for use in uses) or bool(unguarded - {use.resource.lun for use in uses})
 
     def _watches(self, session: NodeSession) -> bool:
         return ring.WATCHING in session.stored.metadata["labels"] and not self._is_silent(session)
