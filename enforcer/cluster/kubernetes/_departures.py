@@ -17,7 +17,7 @@ import logging
 from collections.abc import Callable, Mapping
 
 from enforcer.cluster.kubernetes import ring
-from enforcer.cluster.kubernetes.api import GROUP, Api
+from enforcer.cluster.kubernetes.api import GROUP, Api, Json
 from enforcer.cluster.kubernetes.disk_leases import DiskLeases
 from enforcer.cluster.kubernetes.own_record import SEES, OwnRecord
 from enforcer.cluster.kubernetes.records import NodeDisk, NodeSession
@@ -122,7 +122,8 @@ class Departures:
         if not await self._is_idle(session, record) or not await self._remove_leases(session):
             return False
         # The session comes first, because that write fails after a renewal. Any node can do the remaining steps.
-        done = await sessions.change(session, labels=[ring.SETTLED], retired=True, names=_other_names(record))
+        names, facts = _other_names(record), _facts_for_last_boot(session)
+        done = await sessions.change(session, labels=[ring.SETTLED], retired=True, names=names, **facts)
         if done is None or (record is not None and not await self._records.objects.delete(record.stored)):
             return False
         await sessions.change(done, labels=[ring.SETTLED, _DONE])
@@ -180,6 +181,14 @@ def _is_over(session: NodeSession, boot_id: str) -> bool:
 def _is_off_since_a_rebuild(session: NodeSession) -> bool:
     """That confirmation is for all boots of the node. A renewal clears ``unheard``."""
     return bool(session.unheard) and UNHEARD + session.unheard in session.fenced
+
+
+def _facts_for_last_boot(session: NodeSession) -> dict[str, Json]:
+    """Give a confirmation for a rebuild to the last boot too. The marks on its disks are excused only by that boot."""
+    if not _is_off_since_a_rebuild(session):
+        return {}
+    facts = session.stored.spec["fenced"]
+    return {"fenced": {session.holder.boot_id: facts[UNHEARD + session.unheard]} | facts}
 
 
 def _was_drained(record: NodeDisk) -> bool:

@@ -174,6 +174,7 @@ class KubernetesStore:
         while True:
             session = await sessions.get(node)
             unheard = [Holder(node, UNHEARD + state.stop, "")] if session is not None and state.stopped else []
+            known += [session.holder] if session is not None and session.retired else []  # its marks may be left
             try:
                 check_fence(sessions.known([node]), [*known, *unheard], self.holder, node, boot_id, force=force)
             except NodeLive as error:

@@ -79,6 +79,11 @@ async def known(node):
     return {each.holder.node for each in await node.store.nodes()}
 
 
+async def excused_names(node):
+    facts = OwnerFacts(node.store, node.holder.node)
+    return set(await facts.silent((), (), await facts.peers(), [], []))
+
+
 def test_a_drained_node_is_retired_after_a_ttl_and_its_session_stays(kubernetes, time):
     async def scenario(c):
         stays, drained = await joined(c, "stays"), await joined(c, "drained", "a", uses=system_on("root"))
@@ -95,6 +100,27 @@ def test_a_drained_node_is_retired_after_a_ttl_and_its_session_stays(kubernetes,
         assert said == ["drained is retired: its Node was deleted, and it is silent and had nothing in use"]
         assert await known(stays) == {each.holder.node for each in await (await sweep(stays)).nodes()} == {"stays"}
         assert (c.names("nodesessions"), c.names("nodedisks")) == (["drained", "stays"], ["stays"])
+
+        assert not await excused_names(stays)
+        await fence(stays, drained)
+        assert await excused_names(stays) == {"drained"}
+
+    play(kubernetes, scenario)
+
+
+@pytest.mark.parametrize(("guard", "is_watched"), [(Guard.OFF, True), (Guard.ENFORCE, False)])
+def test_a_short_taint_counts_long_after_the_loss_of_a_node_that_only_sees_a_disk_without_a_rule(
+    kubernetes, time, guard, is_watched
+):
+    async def scenario(c):
+        stays = await joined(c, "stays")
+        await joined(c, "dead", "a", "root", guard=guard, uses=system_on("root"))
+        time.run(stays)
+        for _ in range(2):
+            await watch_for(time, 900)
+        c.taint("dead")
+        await time.passes(ROUND_S)
+        assert bool(await stays.store.fences()) == is_watched
 
     play(kubernetes, scenario)
 
@@ -133,8 +159,7 @@ def test_a_fenced_node_is_retired_with_its_leases_once_its_node_is_deleted_and_s
         c.wait_for_cache()
         await departures(stays).look()
         assert await known(stays) == {"stays"} and await stays.store.leases() == ()
-        facts = OwnerFacts(stays.store, "stays")
-        assert (await facts.silent((), (), await facts.peers(), [], [])).keys() == {"dead", "ip-10-0-0-7"}
+        assert await excused_names(stays) == {"dead", "ip-10-0-0-7"}
         with pytest.raises(LeaseLost, match="confirmed fenced"):
             await dead.session.renew(budget_s=30)
 
@@ -332,7 +357,7 @@ def test_a_node_that_was_confirmed_off_for_a_rebuild_is_retired_unless_it_has_re
 
     async def scenario(c):
         uses = frozenset({UnleasedUse(ResourceId("a"), system=False)})
-        stays, off, back = [await joined(c, name, "a", uses=uses) for name in ("stays", "off", "back")]
+        stays, off, back = [await joined(c, x, "a", uses=uses, host=f"{x}-host") for x in ("stays", "off", "back")]
         time.run(stays)
         delete_nodes(c, off, back)
         await stays.store._parts.stops.stop("it was restored")
@@ -346,6 +371,8 @@ def test_a_node_that_was_confirmed_off_for_a_rebuild_is_retired_unless_it_has_re
             await watch_for(time, 45)
         await departures(stays).look()
         assert await known(stays) == {"stays", "back"}
+        excused = await excused_names(stays)
+        assert "off-host" in excused and "back-host" not in excused
 
     play(kubernetes, scenario)
 
