@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """``python -m tools.site.findings``: writes the entries at the end of docs/findings.md from the table of codes.
 
-An entry is a heading, a generated list, and details that are written by hand. The details are kept.
+An entry is a heading, a generated line, and details that are written by hand. The details are kept.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ def current(page: str) -> str:
     text, *parts = re.split(r"^### (.+)\n", page, flags=re.M)
     old = dict(zip(parts[::2], parts[1::2], strict=True))
     for name, code in CODES.items():
-        facts = {"Severity": code.severity, "Meaning": code.clause, "Remedy": _CODE.sub(r"`\g<0>`", code.remedy)}
-        listed = "".join(f"- **{label}:** {fact}\n" for label, fact in facts.items())
-        details = re.sub(r"\A\s*(?:- \*\*.*\n)*", "", old.get(name, "")).strip()
-        text = f"{text.rstrip()}\n\n### {name}\n\n{listed}\n{details}"
+        remedy = _CODE.sub(r"`\g<0>`", code.remedy)
+        summary = f"**{code.severity.capitalize()}:** {code.clause}. **Remedy:** {remedy}."
+        details = re.sub(r"\A\s*.*\*\*Remedy:\*\*.*", "", old.get(name, "")).strip()
+        text = f"{text.rstrip()}\n\n### {name}\n\n{summary}\n\n{details}"
     return text.rstrip() + "\n"
 
 

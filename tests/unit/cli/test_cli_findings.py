@@ -40,7 +40,8 @@ def test_the_manual_has_the_current_entry_of_every_code():
     page = entries.PAGE.read_text()
     assert re.findall(r"^### (.*)", page, re.MULTILINE) == list(CODES)
     assert page == entries.current(page), "run: .venv/bin/python -m tools.site.findings"
-    assert page == entries.current(page.replace("**Severity:** critical", "**Severity:** info"))
+    outdated = page.replace("**Critical:**", "**Info:**")
+    assert outdated != page and entries.current(outdated) == page
 
 
 @pytest.mark.parametrize("code", CODES)
