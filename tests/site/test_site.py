@@ -8,7 +8,10 @@ import json
 import re
 
 import pytest
+from lab_findings import findings, first_line
 
+from enforcer.cli import finding_lines
+from enforcer.model.findings import CODES
 from tools.lab import browser
 from tools.site._build import build
 
@@ -41,6 +44,29 @@ SEARCH = """<script>onload = () => document.body.textContent = JSON.stringify(%s
   Object.assign(page.getElementById("query"), {value: text}).dispatchEvent(new Event("input"));
   return Array.from(page.querySelectorAll("#hits a"), link => link.getAttribute("href")).slice(0, 3);
 }))</script>"""
+# In sight is what a click would hit: it is in the window, and nothing covers it.
+SCROLL = """<script>onload = () => setTimeout(() => {
+  const view = frames[0], page = view.document, menu = page.querySelector(".wy-side-scroll");
+  const inSight = each => {
+    const {left, right, top, bottom} = each.getBoundingClientRect();
+    return [top + 2, bottom - 2].every(y => each.contains(page.elementFromPoint((left + right) / 2, y)));
+  };
+  const seen = {};
+  const look = step => seen[step] = [...page.querySelectorAll("input[name=q]")].filter(inSight)[0]?.form.action;
+  look("opened");
+  const heading = page.getElementById("stranded");
+  heading.scrollIntoView();
+  look("at a heading");
+  const uncovered = inSight(heading);
+  view.scrollTo(0, 1e6);
+  look("at the end");
+  const button = page.querySelector(".wy-nav-top i");
+  if (inSight(button)) button.click();
+  menu.scrollTo(0, 1e6);
+  look("at the end of the menu");
+  const scrolled = menu.scrollTop > 300 && inSight([...menu.querySelectorAll("a")].at(-1));
+  document.body.textContent = JSON.stringify({seen, uncovered, scrolled});
+}, 1000)</script>"""
 
 
 @pytest.fixture(scope="module")
@@ -49,12 +75,23 @@ def site(tmp_path_factory):
     return place
 
 
+def result_of(script, frame, place):
+    (around := place / "around.html").write_text(script + frame)
+    shown = browser.run(around, "--dump-dom", "--virtual-time-budget=2000")  # the theme starts by timers
+    return json.loads(html.unescape(re.search(r"<body>(.*)</body>", shown, re.S)[1]))
+
+
 def first_hits(site, place, texts):
-    (around := place / "around.html").write_text(
-        SEARCH % json.dumps(texts) + browser.frame(site / "search.html", 1280, 800)
-    )
-    shown = re.search(r"<body>(.*)</body>", browser.run(around, "--dump-dom"), re.S)[1]
-    return dict(zip(texts, json.loads(html.unescape(shown)), strict=True))
+    hits = result_of(SEARCH % json.dumps(texts), browser.frame(site / "search.html", 1280, 800), place)
+    return dict(zip(texts, hits, strict=True))
+
+
+@pytest.mark.parametrize(("width", "height"), [(1280, 800), (360, 640)])
+def test_the_search_box_stays_in_sight_and_covers_no_heading(site, tmp_path, width, height):
+    found = result_of(SCROLL, browser.frame(site / "docs/findings.html", width, height), tmp_path)
+    steps = ("opened", "at a heading", "at the end", "at the end of the menu")
+    assert found["seen"] == dict.fromkeys(steps, (site / "search.html").as_uri())
+    assert found["uncovered"] and found["scrolled"]
 
 
 def test_a_pasted_message_finds_its_section_among_the_first_three_hits(site, tmp_path):
@@ -62,6 +99,20 @@ def test_a_pasted_message_finds_its_section_among_the_first_three_hits(site, tmp
     hits = first_hits(site, tmp_path, [*wanted, "*:^~("])
     assert hits.pop("*:^~(") == []
     assert {text: found for text, found in hits.items() if f"docs/{wanted[text]}" not in " ".join(found)} == {}
+
+
+def test_the_line_of_each_finding_finds_its_entry_first(site, tmp_path):
+    wanted = {f"! {finding_lines.line(each)}": each.code for each in findings()}
+    assert {*wanted.values()} == {*CODES}, "lab_findings.py needs a finding of each code"
+    wanted |= {"! sda1 is mounted here [unleased-use, accepted]": "unleased-use", "no-session": "no-session"}
+    hits = first_hits(site, tmp_path, [*wanted])
+    assert {text: found for text, found in hits.items() if found[:1] != [f"docs/findings.html#{wanted[text]}"]} == {}
+
+
+def test_the_first_line_of_status_finds_the_entry_of_its_finding(site, tmp_path):
+    wanted = {first_line(each): each.code for each in findings()}
+    hits = first_hits(site, tmp_path, [*wanted])
+    assert {text: found for text, found in hits.items() if f"docs/findings.html#{wanted[text]}" not in found} == {}
 
 
 def test_all_that_a_page_loads_or_links_to_is_in_the_site(site):

@@ -7,6 +7,8 @@
 const NAME = /^(\d.*|.*-\d+|.*\d{3}.*|[sv]d[a-z]\d*|p\d+|dev)$/;
 // What a terminal shows around every refusal.
 const FRAME = /^enforcer: |; not [a-z ]+ \(E[A-Z]+\)|Event E-\S+ enforcer explain \S+/g;
+// The code that ends the line of a finding, or a code alone.
+const CODE = /(?<=\[)[a-z-]+(?=(, accepted)?\])|^[a-z]+(-[a-z]+)+$/g;
 // These pages use the same words, but seldom help an administrator.
 const BACKGROUND = /^(?!docs\/)|^docs\/(index|architecture|design|development|verification|simulation|benchmarks|older-|monitoring\/)/;
 
@@ -35,12 +37,14 @@ function terms(text) {
   });
 }
 
-function ranked(wanted) {
+// The entries of the findings that a query names by their codes come first.
+function ranked(wanted, codes) {
+  const entries = new Set(codes.map(code => `docs/findings.html#${code}`));
   return sections.map((section, at) => {
     const damping = 0.6 + 0.15 * section.text.length / meanLength;
     const score = wanted.reduce((sum, {counts, rarity}) => sum + rarity * counts[at] / (counts[at] + damping), 0);
-    return {...section, score: score * (BACKGROUND.test(section.page) ? 0.6 : 1)};
-  }).filter(each => each.score).sort((a, b) => b.score - a.score);
+    return {...section, named: entries.has(section.location), score: score * (BACKGROUND.test(section.page) ? 0.6 : 1)};
+  }).filter(each => each.score).sort((a, b) => b.named - a.named || b.score - a.score);
 }
 
 // The text from the sentence that fits best.
@@ -57,7 +61,7 @@ const add = (parent, tag, values) => parent.appendChild(Object.assign(document.c
 
 query.oninput = () => {
   const wanted = terms(query.value.replace(FRAME, "").trim() || query.value);
-  const found = ranked(wanted);
+  const found = ranked(wanted, query.value.trim().match(CODE) ?? []);
   hits.textContent = query.value && !found.length ? "No page has these words." : "";
   for (const {location, page, title, text} of found.slice(0, 20)) {
     add(add(hits, "h3"), "a", {href: location, textContent: [...new Set([titles.get(page), title])].join(" \u203a ")});

@@ -1,0 +1,118 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Findings of every code, with the messages that a node gives them, and the first lines of ``enforcer status``."""
+
+from __future__ import annotations
+
+from enforcer.cli import headline
+from enforcer.health import own, peers
+from enforcer.model.findings import Finding, finding
+from enforcer.model.node_state import Guard, LunGuard, NodeState
+
+LUN = "wwn-0x5000c50015ea71ac"
+WELL = {
+    "enforcing": True,
+    "mode": "enforce",
+    "guarded": {"enforce": 3},
+    "store": {"kind": "etcd", "reachable": True},
+    "keeper": {"alive": True},
+}
+SQLITE = {"kind": "sqlite", "reachable": True}
+# Each changes the status of a node that is well.
+FAULTS = (
+    {"enforcing": False},
+    {"mode": "audit"},
+    {"guarded": {}},
+    {"guarded": {"audit": 2}},
+    {"guarded": {"enforce": 1, "audit": 2}},
+    {"store": SQLITE},
+    {"store": SQLITE, "cluster": {"view": "pacemaker", "quorum": "lost"}},
+    {
+        "store": {
+            "kind": "etcd",
+            "stopped": True,
+            "detail": "the lease store is stopped: an administrator wants it rebuilt",
+        }
+    },
+    {"store": {"kind": "etcd", "detail": "it has no quorum now (1 of 3 members has no leader)"}},
+    {"store": {"kind": "sanlock", "reachable": True, "single_path": "sdb"}},
+    {"keeper_down": True},
+    {"keeper": {}},
+    {"lost": {"failed": "sdb could not be cut", "revoker": "enforcer-revoker is not running", "cut": ["sdb"]}},
+    {"files": {"policy_differs": True}},
+    {"files": {"mistakes": ["/etc/enforcer/enforcer.toml"]}},
+    {"pending": [{"granted_s": 30, "wanted_s": 20}, {"setting": "node.name"}, {"setting": "lost.cut"}]},
+    {"stranded": [{"node": "node-2", "resources": [LUN]}, {"node": "node-3", "resources": [LUN], "reserved": True}]},
+    {"untold_uses": [LUN]},
+    {"kept": [{"resource": LUN, "why": "sda could not be written back"}]},
+    {"no_takeover": [{"resource": LUN, "next": "cut"}]},
+    {"missed_keys": [{"node": "node-2", "luns": [LUN]}]},
+    {"unguarded_group_disks": [{"disk": LUN, "group": "data", "rule": "db"}]},
+    {"kernel": {"unlocked_s": 280, "pinned": False}},
+)
+# Only a running daemon words these.
+WORDED = (
+    ("two-writers", f"IN USE ON TWO NODES: {LUN}: node-2 uses it without a lease, and it is leased here"),
+    ("unleased-use", "sda1 is mounted at /srv/db here, and the lease store did not answer"),
+    ("outdated-stack", "md0 is outdated: it ran here without a lease while node-1 had one"),
+    ("wrong-path", f"sdb: the array has put wwn-0x5000c50015ea71ad behind sdb, which this node knows as {LUN}"),
+    (
+        "reservation-missing",
+        f"{LUN}: no reservation is used: node-2 uses it without a lease, and a reservation would stop its writes",
+    ),
+    ("alone", "this node guards disks, but it is alone in the cluster prod"),
+    ("peers-unknown", "the store has no room for the state of this node, so its peers are not known for sure"),
+    ("peer-moved", f"node-2 has moved to another lease store, and may use {LUN} there"),
+    ("no-cluster", 'the settings name the cluster "prod" in etcd, but this node joins no cluster'),
+    (
+        "cluster-changed",
+        'the settings name the cluster "prod" in etcd, but this node stays in the cluster "test" in etcd',
+    ),
+    (
+        "joining",
+        "this node has just reached the lease store, and waits up to 30 s for node-2 "
+        "to confirm that it is not a restored copy",
+    ),
+    (
+        "boot-fails",
+        "/etc/fstab:7 uses /srv/db without waiting for the lease store: the next boot may end in emergency mode",
+    ),
+    (
+        "boot-unmounted",
+        "/etc/fstab:7 uses /srv/db without waiting for the lease store: the next boot may go on without it",
+    ),
+    ("boot-unmounted", "cannot check the next boot: /etc/crypttab: Permission denied"),
+    ("boot-starts-stack", "at the next boot, udev may start md0, and write to it while another node does"),
+    ("certificate-expires", "/etc/enforcer/node.crt expires on 2027-02-01 12:00 UTC"),
+    ("endpoint-down", "https://etcd-2:2379 has not answered since 2027-01-02 01:57 UTC: Connection refused"),
+    (
+        "resource-disk-unguarded",
+        f"{LUN} (sdb) has no rule, but Pacemaker uses it for db: any node can write to it unasked",
+    ),
+    ("lun-without-rule", f"{LUN} has no rule, and node-2 can see it too: uses are refused"),
+    ("rule-without-disk", f"10-site.toml:4: rule db names {LUN}, which no node sees"),
+    (
+        "reservation-left",
+        f"{LUN}: this node's reservation stays and shuts other machines out, because the storage keeps it",
+    ),
+    ("protection-gap", "the upcall mount is not protected from umount: the kernel lacks STATX_MNT_ID_UNIQUE"),
+)
+
+
+def _peer(node: str, guard: Guard, *, live: bool = True) -> peers.Peer:
+    return peers.Peer(node, live, luns=frozenset({LUN}), state=NodeState("", guards={LUN: LunGuard(guard)}))
+
+
+def findings() -> list[Finding]:
+    guards, records = _peer("node-1", Guard.ENFORCE), _peer("node-2", Guard.AUDIT)
+    others = [records, _peer("node-3", Guard.ENFORCE, live=False), peers.Peer("node-4", live=True)]
+    return [
+        *(each for fault in FAULTS for each in own.of_status(WELL | fault)),
+        *peers.around(guards, others),
+        *peers.around(records, [guards]),
+        *peers.without_agent([records], ["node-1"]),
+        *(finding(code, message=message) for code, message in WORDED),
+    ]
+
+
+def first_line(*found: Finding, status=WELL) -> str:
+    return str(headline.of_answer({**status, "findings": [each.as_json() for each in found]}))
