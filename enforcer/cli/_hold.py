@@ -5,20 +5,18 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shlex
-import subprocess
 import sys
 from argparse import Namespace
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from enforcer import settings
 from enforcer._control_client import Client
-from enforcer._hold import initramfs, listing, stages, switch
+from enforcer._hold import initramfs, listing, rebuilding, switch
 from enforcer._hold.exposure import CODE
-from enforcer._hold.initramfs import BadImage, Image
 from enforcer._hold.listing import COMMAND, LIST, SCRIPT, Listing
+from enforcer._hold.rebuilding import Runner, run_tool
 from enforcer.audit.loose import mappings, text, texts
 from enforcer.cli import _recorded
 from enforcer.cli.output import Output
@@ -29,13 +27,8 @@ from enforcer.model.escape import for_terminal
 from enforcer.model.findings import Finding, ranked, some
 from enforcer.model.plural import counted
 
-Runner = Callable[[Sequence[str]], int]
 _OTHER_OPTIONS = ("root", "prefix", "boot_option", "pair", "kubernetes", "etcd", "audit", "fstab", "dir")
 _WAIT_S = 300.0  # the daemon reads every guarded disk, and each initramfs
-_KDUMP = {
-    "var/lib/kdump": "rm /var/lib/kdump/initrd.img-* && kdump-config unload && kdump-config load",
-    "etc/kdump.conf": "kdumpctl rebuild && kdumpctl reload",
-}
 
 
 @dataclass(slots=True)
@@ -52,15 +45,7 @@ class _Done:
     notes: list[str] = field(default_factory=list)
 
 
-def _run_tool(command: Sequence[str]) -> int:
-    path = f"{os.environ.get('PATH') or os.defpath}:/usr/sbin:/sbin"  # su(1) keeps a user's $PATH
-    try:
-        return subprocess.call(command, stdin=subprocess.DEVNULL, stdout=2, env={**os.environ, "PATH": path})
-    except FileNotFoundError:
-        raise EnforcerError(f"{command[0]} is not installed", hint="rebuild the initramfs with your own tool") from None
-
-
-def run(options: Namespace, output: Output, root: Path = Path("/"), runner: Runner = _run_tool) -> int:
+def run(options: Namespace, output: Output, root: Path = Path("/"), runner: Runner = run_tool) -> int:
     """Exit.FAILURE if a line is in the way, or a stack can still start. Raises EnforcerError."""
     wanted = "--hold" if options.hold else "--no-hold"
     if other := next((name for name in _OTHER_OPTIONS if getattr(options, name, None)), ""):
@@ -107,7 +92,7 @@ class _Command:
         if self._is_refused(plan):
             return
         if done.dry_run:
-            done.changed = not switch.is_on(self._root) or any(self._differing(self._listing()))
+            done.changed = not switch.is_on(self._root) or any(rebuilding.needed(self._root, self._listing()))
             return
         self._ask("Switch the hold on, and rebuild the initramfs?")
         before = self._listing()
@@ -125,7 +110,7 @@ class _Command:
 
     def turn_off(self) -> None:
         done = self.done
-        done.changed = switch.is_on(self._root) or any(self._differing(None))
+        done.changed = switch.is_on(self._root) or any(rebuilding.needed(self._root, None))
         if not done.changed:
             self.say("The hold is off already.")
             return
@@ -159,30 +144,13 @@ class _Command:
     def _listing(self) -> Listing | None:
         return listing.parse(text_of(self._root / LIST)) if switch.is_on(self._root) else None
 
-    def _differing(self, wanted: Listing | None) -> Iterator[tuple[Image, bool]]:
-        """Yield each image that has another list, and whether dracut has made it."""
-        for image in initramfs.find(self._root):
-            try:
-                stage = stages.of_image(image.path, "")
-            except BadImage:
-                yield image, not (self._root / "usr/sbin/mkinitramfs").exists()
-            else:
-                if stage.hold != wanted:
-                    yield image, stage.dracut is not None
-
     def _rebuild(self, wanted: Listing | None) -> None:
-        for (path, kernel), by_dracut in self._differing(wanted):
-            tool = ["dracut", "--force", str(path)] if by_dracut else ["update-initramfs", "-u", "-k"]
-            command = [*tool, kernel]
-            self.say(f"running: {shlex.join(command)}")
-            if code := self._runner(command):
-                said = f"{command[0]} has failed with exit code {code}, so {path} is as it was"
-                raise EnforcerError(said, hint="fix that, and run this again")
-            self.done.rebuilt.append(str(path))
+        for each in rebuilding.needed(self._root, wanted):
+            each.run(self._runner, self.say)
+            self.done.rebuilt.append(str(each.path))
             self.done.changed = True
-        for sign, again in _KDUMP.items():
-            if self.done.rebuilt and (self._root / sign).exists():
-                self.done.notes.append(f"kdump has an initramfs of its own; rebuild it too: {again}")
+        if self.done.rebuilt:
+            self.done.notes += rebuilding.kdump_notes(self._root)
 
 
 def _findings(answer: Mapping[str, object]) -> list[Finding]:

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from enforcer import settings
-from enforcer._hold import switch
+from enforcer._hold import rebuilding, switch
 from enforcer.cluster import _settling
 from enforcer.cluster.identity import holder, node_name
 from enforcer.cluster.machine import Machine
@@ -189,7 +189,7 @@ def remove() -> None:
     """Before the files go. Raises EnforcerError while the node has leases or a reservation, and OSError."""
     if has_systemd():
         _end_enforcement()
-    if switch.turn_off(Path("/")):
+    if had_hold := switch.turn_off(Path("/")):
         _say("the hold is off: from the next boot on, udev starts every stack that this node sees")
     _leave_kubernetes(settings.for_repair())
     with contextlib.suppress(FileNotFoundError):
@@ -209,6 +209,8 @@ def remove() -> None:
         for link in sorted(_ENABLED.glob("enforcer-zfs-import@*.service")):
             link.unlink()
             _say(f"{for_terminal(link.name)} is disabled, so nothing imports its pool at boot any more")
+    if had_hold:  # last, because it takes longest
+        rebuilding.remove_hold(Path("/"), _say)
 
 
 def left_in_fstab(lines: Sequence[generator.Line]) -> Iterator[str]:

@@ -10,7 +10,7 @@ from lab_day import fits
 from lab_hold import DRACUT, IMAGE, SAN, rule, wwn
 
 from enforcer._control_client import Client
-from enforcer._hold import switch
+from enforcer._hold import rebuilding, switch
 from enforcer._hold.listing import COMMAND, SCRIPT
 from enforcer.cli import _hold
 from enforcer.install import layout
@@ -73,6 +73,23 @@ def test_an_image_of_dracut_is_rebuilt_by_dracut_and_that_of_kdump_is_named(node
     node.in_image |= DRACUT
     done = setup(with_stacks(node).has({"etc/kdump.conf": ""}), "--hold", "--yes")
     assert node.tools == [["dracut", "--force", str(node.root / IMAGE), "6.12"]] and "kdumpctl" in done["notes"][0]
+
+
+def test_a_removal_rebuilds_each_image_that_has_the_hold_and_outlasts_a_failing_tool(node):
+    setup(with_stacks(node).has({"etc/kdump.conf": ""}), "--hold", "--yes")
+    node.stop()
+    switch.turn_off(node.root)
+
+    def removal_says():
+        said = []
+        rebuilding.remove_hold(node.root, said.append, node._tool)
+        return "\n".join(said)
+
+    node.tool_status = 3
+    assert "keeps the hold until you run: update-initramfs -u -k 6.12" in removal_says()
+    node.tool_status = 0
+    assert "kdumpctl" in removal_says()
+    assert removal_says() == "" and len(node.tools) == 3
 
 
 def test_the_command_needs_the_script_and_a_daemon_that_enforces(node):

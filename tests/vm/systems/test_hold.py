@@ -294,10 +294,12 @@ def test_without_the_hold_the_outdated_pool_is_refused_and_its_remedy_works(site
     assert site.sh(two, f"vgchange -qqay thin && {read}") == content
 
 
-def test_after_the_removal_the_old_initramfs_boots_and_udev_starts_the_stacks_again(site):
+def test_after_a_removal_whose_rebuild_fails_the_old_initramfs_boots_and_udev_starts_the_stacks(site):
     one, two = site.nodes
     site.switch_off(two)
-    assert "the hold is off" in site.sh(one, "enforcer drain; dpkg --no-triggers -r mount-enforcer")
+    site.sh(one, "for tool in dracut update-initramfs; do ln -s /bin/false /usr/local/sbin/$tool; done")
+    said = site.sh(one, "enforcer drain; PATH=/usr/local/sbin:$PATH dpkg --no-triggers -r mount-enforcer")
+    assert "the hold is off" in said and "keeps the hold until you run" in said
     assert site.boot(one, DRACUT) == "running"
     assert "thin-pool" not in one.get("/run/lab/at-switch-root").decode()
     assert {"thin-pool-tpool", "raid-v", "snap-s", "md:data"} <= site.stacks(one)
