@@ -294,6 +294,16 @@ def packed_checkout() -> bytes:
     return subprocess.run(pack, cwd=CHECKOUT, check=True, input=there, capture_output=True).stdout
 
 
+def make_deb(sources: Path) -> Path:
+    """Build the package in a copy of the checkout, which goes into an empty directory. Raises ImageError."""
+    subprocess.run(["tar", "-xzC", sources], input=packed_checkout(), check=True)
+    done = subprocess.run(["make", "deb"], cwd=sources, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    if done.returncode:
+        raise ImageError(f"make deb has failed: {done.stdout}")
+    (package,) = sources.glob("dist/*.deb")
+    return package
+
+
 def clone(node: Debian) -> None:
     """Put the checkout at ``CLONE``."""
     node.put("/root/clone.tar.gz", packed_checkout())

@@ -56,11 +56,11 @@ class StackSite:
             self.nodes.append(node)
         self.initramfs = f"/boot/initrd.img-{lab.kernel.version}"
 
-    def start(self) -> None:
+    def start(self, built: Callable[[], bytes] = package) -> None:
         """Boot the machines with the lab's initramfs, and install the package. No daemon runs yet."""
         self.lab.nodes += self.nodes
         with ThreadPoolExecutor() as beside:
-            building = beside.submit(package)
+            building = beside.submit(built)
             compiling = beside.submit(lambda: bytecode.of(building.result()))
             self.lab.start()
             self.on_all(lambda node: self._install(node, building.result(), compiling.result()))
@@ -142,12 +142,14 @@ class StackSite:
 
 
 @contextmanager
-def stack_site(kernel: str, disks: Sequence[SharedDisk], nodes: int = 2) -> Iterator[StackSite]:
-    """Raises ImageError, CommandFailed, LostVM."""
+def stack_site(
+    kernel: str, disks: Sequence[SharedDisk], nodes: int = 2, built: Callable[[], bytes] = package
+) -> Iterator[StackSite]:
+    """``built()`` returns the package. Raises ImageError, CommandFailed, LostVM."""
     lab = Lab(kernel, 0, disks)
     try:
         made = StackSite(lab, nodes)
-        made.start()
+        made.start(built)
         yield made
     finally:
         lab.stop()

@@ -10,12 +10,10 @@ from __future__ import annotations
 
 import json
 import re
-import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -48,15 +46,6 @@ for number in itertools.count():
         os.fsync(file.fileno())
     time.sleep(0.5)
 """
-
-
-def build(sources: Path) -> Path:
-    """Build the package in a copy of the checkout."""
-    subprocess.run(["tar", "-xzC", sources], input=debian.packed_checkout(), check=True)
-    done = subprocess.run(["make", "deb"], cwd=sources, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-    assert not done.returncode, done.stdout
-    (package,) = sources.glob("dist/*.deb")
-    return package
 
 
 def set_up(name: str, node: Debian, files: dict[str, bytes], compiled: bytes) -> None:
@@ -100,7 +89,7 @@ def reader(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         files = {"ca.pem": ca.read_bytes(), "node.pem": own.cert_chain_pems[0].bytes()}
         files["node.key"] = own.private_key_pem.bytes()
         with ThreadPoolExecutor() as beside:
-            building = beside.submit(build, tmp_path_factory.mktemp("sources"))
+            building = beside.submit(debian.make_deb, tmp_path_factory.mktemp("sources"))
             compiling = beside.submit(lambda: bytecode.of(building.result().read_bytes()))
             lab.start()
             files[building.result().name] = building.result().read_bytes()
