@@ -6,7 +6,6 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-import time
 from collections import Counter
 from pathlib import Path
 from typing import Any
@@ -74,6 +73,32 @@ def compat_program(where: Path) -> bytes:
     return program.read_bytes()
 
 
+def start_witness(node: Node):
+    watch = node.spawn(f"cd {CHECKOUT}; exec {sys.executable} -m enforcer.cli.main witness --json >{SEEN}")
+    pace.until(60, lambda: "begin" in node.run(f"cat {SEEN}").out, watch.output, every_s=0.5)
+    return watch
+
+
+@pytest.mark.ci
+def test_the_witness_sees_a_refused_and_a_permitted_mount_as_the_log_does(story: Story, cluster: Cluster) -> None:
+    one, two = cluster.nodes
+    story.works(one, f"mount -t ext4 {story.part(one)} {ways.MOUNT_POINT}")
+    watch = start_witness(two)
+    mount = f"/run/attempt mount {story.part(two)} {ways.MOUNT_POINT} ext4"
+    assert not two.run(mount).ok
+    story.works(one, f"umount {ways.MOUNT_POINT}")
+    cluster.wait_free(one, story.part(one))
+    story.works(two, f"{mount} && umount {ways.MOUNT_POINT}")
+    cluster.wait_free(two, story.part(two))
+    watch.kill("INT")
+    assert watch.wait(30) == 0, watch.output()
+    seen = [json.loads(line) for line in two.get(SEEN).splitlines()]
+    two.run(f"rm {SEEN}", check=True)
+    assert [line["errno"] for line in seen if line.get("syscall") == "mount"] == ["EBUSY", ""]
+    found = compare(seen, cluster.records(two))
+    assert (found.disagreements, found.records) == ([], 2)
+
+
 @pytest.fixture(scope="module")
 def both(story: Story, cluster: Cluster) -> tuple[Lines, Lines]:
     """What the witness and the audit log of node-2 have of the same minute."""
@@ -83,13 +108,7 @@ def both(story: Story, cluster: Cluster) -> tuple[Lines, Lines]:
     cluster.wait_free(one, other)
     story.works(two, f"mkfs.ext4 -qF {dev}; mkfs.ext4 -qF {two.device(cluster.private)}; mkdir -p /run/a /run/b")
     cluster.wait_free(two, dev)
-    watch = two.spawn(f"cd {CHECKOUT}; exec {sys.executable} -m enforcer.cli.main witness --json >{SEEN}")
-    limit = pace.Limit(60)
-    while "begin" not in two.run(f"cat {SEEN}").out:
-        if limit.over():
-            raise pace.TooLate(watch.output())
-        time.sleep(0.5)
-
+    watch = start_witness(two)
     for way in ways.MOUNTS:
         story.works(two, way.started(dev))
         story.works(two, way.ended(dev))
