@@ -125,8 +125,13 @@ class Taints:
         if found is None:
             return False
         uses, state = uses_in(found.entries), state_in(found.entries, found.holder.boot_id)
-        unguarded = {lun for lun in found.sees if state and state.guards.get(lun, _UNGUARDED).whole is Guard.OFF}
-        return any(not use.system for use in uses) or bool(unguarded - {use.resource.lun for use in uses})
+        if any(not use.system for use in uses):
+            return True
+        if state is None:
+            return False
+        unguarded = {lun for lun in found.sees if state.guards.get(lun, _UNGUARDED).whole is Guard.OFF}
+        is_refused = any(each.code == "lun-without-rule" for each in state.findings)  # the default guards that one
+        return is_refused or bool(unguarded - {use.resource.lun for use in uses})
 
     def _watches(self, session: NodeSession) -> bool:
         return ring.WATCHING in session.stored.metadata["labels"] and not self._is_silent(session)

@@ -20,8 +20,9 @@ from enforcer.model import node_state
 from enforcer.model.deadlines import ROUND_S
 from enforcer.model.disk_facts import ANY_LUN, Published, UnleasedUse
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
+from enforcer.model.findings import Severity
 from enforcer.model.lease import UNHEARD
-from enforcer.model.node_state import Gate, Guard, LunGuard, NodeState
+from enforcer.model.node_state import Gate, Guard, LunGuard, NodeState, Summary
 from enforcer.model.resource import Mode, ResourceId
 from enforcer.workflow.disks._owner_facts import OwnerFacts
 
@@ -108,13 +109,20 @@ def test_a_drained_node_is_retired_after_a_ttl_and_its_session_stays(kubernetes,
     play(kubernetes, scenario)
 
 
-@pytest.mark.parametrize(("guard", "is_watched"), [(Guard.OFF, True), (Guard.ENFORCE, False)])
+@pytest.mark.parametrize(
+    ("guard", "findings", "is_watched"),
+    [
+        (Guard.OFF, (), True),
+        (Guard.ENFORCE, (Summary("lun-without-rule", Severity.WARNING, 1, False, "a"),), True),
+        (Guard.ENFORCE, (), False),
+    ],
+)
 def test_a_short_taint_counts_long_after_the_loss_of_a_node_that_only_sees_a_disk_without_a_rule(
-    kubernetes, time, guard, is_watched
+    kubernetes, time, guard, findings, is_watched
 ):
     async def scenario(c):
         stays = await joined(c, "stays")
-        await joined(c, "dead", "a", "root", guard=guard, uses=system_on("root"))
+        await joined(c, "dead", "a", "root", guard=guard, state={"findings": findings}, uses=system_on("root"))
         time.run(stays)
         for _ in range(2):
             await watch_for(time, 900)
