@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shlex
 import subprocess
@@ -23,17 +24,36 @@ _KDUMP = {
 
 
 class Rebuild(NamedTuple):
-    """An image, and the command that makes it anew."""
+    """An image that must be made anew."""
 
     path: Path
-    command: Sequence[str]
+    kernel: str
+    by_dracut: bool
+    is_readable: bool
+
+    def command(self, into: Path) -> list[str]:
+        """Only dracut writes ``into`` a file of our choice."""
+        tool = ["dracut", "--force", str(into)] if self.by_dracut else ["update-initramfs", "-u", "-k"]
+        return [*tool, self.kernel]
 
     def run(self, runner: Runner, say: Callable[[str], None]) -> None:
         """Raises EnforcerError, OSError."""
-        say(f"running: {shlex.join(self.command)}")
-        if code := runner(self.command):
-            said = f"{self.command[0]} has failed with exit code {code}, so {self.path} is as it was"
-            raise EnforcerError(said, hint="fix that, and run this again")
+        # dracut deletes its file if it cannot write all of it, as on a full /boot.
+        image = self.path.resolve()
+        new = image.with_name(f".{image.name}.new")
+        command = self.command(new)
+        say(f"running: {shlex.join(command)}")
+        try:
+            if code := runner(command):
+                said = f"{command[0]} has failed with exit code {code}, so {self.path} is as it was"
+                raise EnforcerError(said, hint="fix that, and run this again")
+            if self.by_dracut:
+                with new.open("rb") as file:
+                    os.fsync(file.fileno())
+                new.replace(image)
+        finally:
+            with contextlib.suppress(OSError):
+                new.unlink()
 
 
 def run_tool(command: Sequence[str]) -> int:
@@ -51,13 +71,10 @@ def needed(root: Path, wanted: Listing | None) -> Iterator[Rebuild]:
         try:
             stage = stages.of_image(path, "")
         except BadImage:
-            by_dracut = not (root / "usr/sbin/mkinitramfs").exists()
+            yield Rebuild(path, kernel, not (root / "usr/sbin/mkinitramfs").exists(), is_readable=False)
         else:
-            if stage.hold == wanted:
-                continue
-            by_dracut = stage.dracut is not None
-        tool = ["dracut", "--force", str(path)] if by_dracut else ["update-initramfs", "-u", "-k"]
-        yield Rebuild(path, [*tool, kernel])
+            if stage.hold != wanted:
+                yield Rebuild(path, kernel, stage.dracut is not None, is_readable=True)
 
 
 def kdump_notes(root: Path) -> list[str]:
@@ -66,20 +83,29 @@ def kdump_notes(root: Path) -> list[str]:
     return [f"kdump has an initramfs of its own; rebuild it too: {command}" for command in commands]
 
 
-def remove_hold(root: Path, say: Callable[[str], None], runner: Runner = run_tool) -> None:
-    """Take the hold out of each image, once it is switched off. Raises nothing.
+def remove_hold(root: Path, say: Callable[[str], None], runner: Runner = run_tool, *, was_on: bool) -> None:
+    """Take the hold out of each image that is known to have it, once it is switched off. Raises nothing.
 
     A failure must not stop the removal of the package: such an image still boots, and udev then starts the stacks.
     """
     try:
-        rebuilds = list(needed(root, None))
+        left = list(needed(root, None))
+        held = [each for each in left if each.is_readable]
+        for each in held:
+            try:
+                each.run(runner, say)
+            except (EnforcerError, OSError) as error:
+                say(str(error))
+        if held:
+            left = list(needed(root, None))  # update-initramfs also succeeds if it is set to do nothing
     except OSError as error:
-        say(f"the initramfs may still have the hold, so rebuild it: {error}")
+        if was_on:
+            say(f"the initramfs may still have the hold, so rebuild it: {error}")
         return
-    for each in rebuilds:
-        try:
-            each.run(runner, say)
-        except (EnforcerError, OSError) as error:
-            say(f"{error}; it boots, but keeps the hold until you run: {shlex.join(each.command)}")
-    for note in kdump_notes(root) if rebuilds else ():
+    for each in left:
+        if each.is_readable:
+            say(f"{each.path} boots, but keeps the hold until you run: {shlex.join(each.command(each.path))}")
+        elif was_on:
+            say(f"{each.path} cannot be read; if it has the hold, rebuild it with your own tool")
+    for note in kdump_notes(root) if held else ():
         say(note)

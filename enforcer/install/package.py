@@ -209,8 +209,8 @@ def remove() -> None:
         for link in sorted(_ENABLED.glob("enforcer-zfs-import@*.service")):
             link.unlink()
             _say(f"{for_terminal(link.name)} is disabled, so nothing imports its pool at boot any more")
-    if had_hold:  # last, because it takes longest
-        rebuilding.remove_hold(Path("/"), _say)
+    # Last, because it takes longest. A removal that was interrupted has switched the hold off already.
+    rebuilding.remove_hold(Path("/"), _say, was_on=had_hold)
 
 
 def left_in_fstab(lines: Sequence[generator.Line]) -> Iterator[str]:

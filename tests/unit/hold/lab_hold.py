@@ -294,18 +294,22 @@ class Node(Host):
     def listing(self):
         return listing.parse((self.root / LIST).read_text())
 
-    def build(self, files=None):
+    def build(self, files=None, into=None):
         """Build the initramfs, with the list if there is one."""
         held = {LIST: (self.root / LIST).read_text()} if (self.root / LIST).exists() else {}
         self.write(
             "new", archive({path: text.encode() for path, text in {**self.in_image, **held, **(files or {})}.items()})
         )
         (self.root / "boot").mkdir(exist_ok=True)
-        (self.root / "new").rename(self.root / IMAGE)
+        (self.root / "new").rename(into or self.root / IMAGE)
         return self
 
     def _tool(self, command):
         self.tools.append([*command])
-        if not self.tool_status:
+        if command[0] != "dracut" and not self.tool_status:
             self.build()
+        elif command[0] == "dracut":
+            self.build(into=Path(command[2]))
+            if self.tool_status:
+                Path(command[2]).unlink()
         return self.tool_status

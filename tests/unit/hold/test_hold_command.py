@@ -6,6 +6,7 @@ from __future__ import annotations
 import io
 import json
 
+import pytest
 from lab_day import fits
 from lab_hold import DRACUT, IMAGE, SAN, rule, wwn
 
@@ -72,24 +73,42 @@ def test_a_tool_that_fails_or_builds_no_hold_is_reported_and_the_next_run_tries_
 def test_an_image_of_dracut_is_rebuilt_by_dracut_and_that_of_kdump_is_named(node):
     node.in_image |= DRACUT
     done = setup(with_stacks(node).has({"etc/kdump.conf": ""}), "--hold", "--yes")
-    assert node.tools == [["dracut", "--force", str(node.root / IMAGE), "6.12"]] and "kdumpctl" in done["notes"][0]
+    assert [(tool[0], tool[-1]) for tool in node.tools] == [("dracut", "6.12")] and "kdumpctl" in done["notes"][0]
+    assert done["ok"] and [*(node.root / "boot").iterdir()] == [node.root / IMAGE]
 
 
-def test_a_removal_rebuilds_each_image_that_has_the_hold_and_outlasts_a_failing_tool(node):
+def removal_says(node):
+    said = []
+    rebuilding.remove_hold(node.root, said.append, node._tool, was_on=switch.turn_off(node.root))
+    return "\n".join(said)
+
+
+@pytest.mark.parametrize("in_image", [{}, DRACUT])
+def test_a_removal_keeps_the_image_if_the_tool_fails_and_the_next_one_rebuilds_it(node, in_image):
+    node.in_image |= in_image
     setup(with_stacks(node).has({"etc/kdump.conf": ""}), "--hold", "--yes")
     node.stop()
-    switch.turn_off(node.root)
-
-    def removal_says():
-        said = []
-        rebuilding.remove_hold(node.root, said.append, node._tool)
-        return "\n".join(said)
-
-    node.tool_status = 3
-    assert "keeps the hold until you run: update-initramfs -u -k 6.12" in removal_says()
+    before, node.tool_status = (node.root / IMAGE).read_bytes(), 3
+    assert "keeps the hold until you run" in removal_says(node) and (node.root / IMAGE).read_bytes() == before
     node.tool_status = 0
-    assert "kdumpctl" in removal_says()
-    assert removal_says() == "" and len(node.tools) == 3
+    said = removal_says(node)
+    assert "kdumpctl" in said and "keeps the hold" not in said
+    assert removal_says(node) == "" and len(node.tools) == 3
+
+
+def test_a_removal_notices_a_tool_that_succeeds_without_building(node):
+    setup(with_stacks(node), "--hold", "--yes")
+    node.stop()
+    node.build = lambda: None
+    assert "keeps the hold until you run: update-initramfs -u -k 6.12" in removal_says(node)
+
+
+def test_a_removal_overwrites_no_image_that_it_cannot_read(node):
+    setup(with_stacks(node), "--hold", "--yes")
+    node.stop()
+    (node.root / IMAGE).write_bytes(b"made by hand")
+    assert "cannot be read" in removal_says(node) and len(node.tools) == 1
+    assert removal_says(node) == "", "the hold is off now, as on a node that never had it"
 
 
 def test_the_command_needs_the_script_and_a_daemon_that_enforces(node):
