@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The recorded day of docs/day (``python -m tools.lab.day`` tells what happened), and commands that read it."""
+"""A recorded day (tools/lab/day.py tells what happened), and commands that read it.
+
+It stays as it is, while docs/day is recorded anew for the pictures.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from enforcer.cli.main import main
 from enforcer.history.scan import seconds, written
 
 ROOT = Path(__file__).resolve().parents[2]
-DAY = ROOT / "docs/day"
+DAY = ROOT / "tests/unit/day"
 ONE, TWO = DAY / "node-1.jsonl", DAY / "node-2.jsonl"
 BOTH = ("--file", ONE, "--file", TWO)
 RELEASED = ROOT / "tests/unit/released/samples"

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """``python -m tools.scaling.views [RECORDS]``: time and memory of each view of a long log, as a whole process.
 
-The log is the recorded day of docs/day, again and again, on a hundred sets of LUNs, with new times, tokens and
+The log is the recorded day of the tests, again and again, on a hundred sets of LUNs, with new times, tokens and
 processes. Beside each view stands how long Python's own ``json`` takes to parse the same lines.
 """
 
@@ -20,7 +20,7 @@ from typing import Any
 from enforcer.history.scan import seconds, written
 from enforcer.model.escape import to_json
 
-DAY = Path(__file__).resolve().parents[2] / "docs/day"
+DAY = Path(__file__).resolve().parents[2] / "tests/unit/day"  # it never changes, so the figures can be compared
 RECORDS = 1_000_000
 SETS = 100
 ROUND_S = 300

@@ -7,7 +7,7 @@ import re
 from dataclasses import replace
 
 import pytest
-from lab_day import REPLIES, ROOT, answer, enforcer, fits
+from lab_day import ONE, REPLIES, answer, enforcer, fits
 from lab_peers import GUARDED, record
 
 from enforcer import settings
@@ -102,7 +102,7 @@ def test_check_is_critical_without_a_daemon_and_unknown_where_that_cannot_answer
 def test_status_top_and_the_metrics_show_the_same_finding_as_text(daemon):
     found = finding("peer-unguarded", "node-2", "node-2 \x1b[2J can write")
     daemon.replies = REPLIES | {"status": status(found)}
-    for words in (["status"], ["top", "--file", ROOT / "docs/day/node-1.jsonl"]):
+    for words in (["status"], ["top", "--file", ONE]):
         said = enforcer("--socket", daemon.path, *words).out
         assert "can write [peer-unguarded]" in said and "\x1b" not in said
     said = enforcer("--socket", daemon.path, "metrics").out
@@ -205,7 +205,7 @@ def test_each_list_of_findings_that_is_cut_says_so(daemon):
     for more, *words in (
         (20, "status"),
         (5, "status", "--check"),
-        (22, "top", "--file", ROOT / "docs/day/node-1.jsonl"),
+        (22, "top", "--file", ONE),
     ):
         assert f"and {more} more" in enforcer("--socket", daemon.path, *words).out
     assert found[0].as_json()["more_disks"] == 3
