@@ -14,7 +14,7 @@ import os
 import re
 import tempfile
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from rich.console import Console
@@ -80,13 +80,12 @@ class Recorded(Client):
 
 def refusal() -> Picture:
     """A mount is refused."""
-    log, picture = DOCS / "refusal.jsonl", Picture(124)
+    log, picture = BOTH[1], Picture(112)
     refused = next(Reading().oldest_first(log, reader.ALL.by_refusal()))
     prompt = f"root@{refused.node}:~# "
-    picture.draw(cell(f"{prompt}mount {refused.source_path} {refused.target}", "bold"))
-    picture.draw(cell(tell.line(refused), "bold red"))
-    picture.line(f"mount: {refused.target}: {refused.source_path} already mounted or mount point busy.")  # for EBUSY
-    picture.typed("audit -n 3", (log,), prompt)
+    command, *errors = (DAY / "refused.txt").read_text().splitlines()
+    picture.draw(cell(f"{prompt}{command}", "bold"), cell(tell.line(refused), "bold red"), *map(cell, errors))
+    picture.typed(f"audit --device {refused.source_path}", (log,), prompt)
     return picture
 
 
@@ -102,20 +101,26 @@ def page() -> None:
             browser.run(Path(both.name), f"--screenshot={PICTURES}/page-{name}.png", "--window-size=1300,1500", *more)
 
 
+def terminals() -> Iterator[tuple[Path, Picture]]:
+    """Each picture of a terminal, after its file. Times are in the time zone of this process."""
+    yield DOCS / "refusal.svg", refusal()
+    for name, (width, command, logs) in SCREENS.items():
+        picture = Picture(width)
+        picture.typed(command, logs)
+        yield PICTURES / f"{name}.svg", picture
+    top = Picture(80)
+    lines = Screen().lines(Looks(Recorded(), BOTH[0]).look(), 80, 21)
+    top.draw(*(cell(line.text, TONES.get(line.tone, "")) for line in lines))
+    yield PICTURES / "top.svg", top
+
+
 def main() -> None:
     """Raises CalledProcessError if Chromium fails."""
     os.environ["TZ"] = "UTC"
     time.tzset()
     PICTURES.mkdir(exist_ok=True)
-    refusal().save(DOCS / "refusal.svg")
-    for name, (width, command, logs) in SCREENS.items():
-        picture = Picture(width)
-        picture.typed(command, logs)
-        picture.save(PICTURES / f"{name}.svg")
-    top = Picture(80)
-    lines = Screen().lines(Looks(Recorded(), BOTH[0]).look(), 80, 20)
-    top.draw(*(cell(line.text, TONES.get(line.tone, "")) for line in lines))
-    top.save(PICTURES / "top.svg")
+    for file, picture in terminals():
+        picture.save(file)
     page()
 
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """``python -m tools.lab.day``: records a day of two nodes, played in a few minutes, into docs/day.
 
-The manual's pictures and the tests of the views are made from it: both audit logs, the policy, and what the daemon of
-node-1 said while a lease was stranded and a caller waited.
+The manual's pictures are made from it: both audit logs, the policy, the first refused command with its errors, and
+what the daemon of node-1 said while a lease was stranded and a caller waited.
 """
 
 from __future__ import annotations
@@ -26,16 +26,19 @@ def record(cluster: Cluster, place: Path) -> None:
     """Raises CommandFailed, TooLate, LostVM."""
     one, two = cluster.nodes
 
-    def do(node: Node, command: str, *, refused: bool = False) -> None:
+    def do(node: Node, command: str, *, refused: bool = False) -> str:
+        """Return the command and its errors."""
         disks = {name: node.device(getattr(cluster, name)) for name in ("disk", "ext4", "xfs", "forgotten")}
-        node.run(("! " if refused else "") + command.format_map(disks), check=True)
+        command = command.format_map(disks)
+        done = node.run(("! " if refused else "") + command, check=True)
         time.sleep(2)
+        return f"{command}\n{done.err}"
 
     for node in cluster.nodes:
         do(node, "mkdir -p /srv/db /srv/web /srv/mail /srv/logs")
     do(one, "mount -t ext4 {disk}1 /srv/db && mount -t ext4 {ext4} /srv/web")
     do(two, "mount -t ext4 {disk}2 /srv/logs && mount -t xfs {xfs} /srv/mail")
-    do(two, "mount -t ext4 {disk}1 /srv/db", refused=True)
+    (place / "refused.txt").write_text(do(two, "mount -t ext4 {disk}1 /srv/db", refused=True))
     do(two, "mkfs.ext4 -qF {disk}1", refused=True)
     do(two, "dd if=/dev/null of={forgotten}", refused=True)
     do(two, "dd if=/dev/null of={ext4} conv=notrunc")  # its rule only records
@@ -51,6 +54,7 @@ def record(cluster: Cluster, place: Path) -> None:
     (place / "node-2.jsonl").write_bytes(two.get(LOG))
     two.power_off()
     Story(cluster, print).wait_stranded("node-2")
+    pace.until(60, lambda: cluster.ask(one, "status")["stranded"], "no round has seen it")  # for the finding
     waits = one.spawn(f"mount -t ext4 {one.device(cluster.disk)}1 /srv/db")
     status = pace.until(30, lambda: (said := cluster.ask(one, "status"))["waiting"] and said, "nobody waits")
     (place / "replies.json").write_text(json.dumps({"status": status, "who": cluster.ask(one, "who")}) + "\n")
