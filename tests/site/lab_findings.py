@@ -51,13 +51,13 @@ FAULTS = (
 )
 # Only a running daemon words these.
 WORDED = (
-    ("two-writers", f"IN USE ON TWO NODES: {LUN}: node-2 uses it without a lease, and it is leased here"),
+    ("two-writers", f"IN USE ON TWO NODES: the system of node-2 lives on {LUN}, and it is leased here"),
     ("unleased-use", "sda1 is mounted at /srv/db here, and the lease store did not answer"),
     ("outdated-stack", "md0 is outdated: it ran here without a lease while node-1 had one"),
     ("wrong-path", f"sdb: the array has put wwn-0x5000c50015ea71ad behind sdb, which this node knows as {LUN}"),
     (
         "reservation-missing",
-        f"{LUN}: no reservation is used: node-2 uses it without a lease, and a reservation would stop its writes",
+        f"{LUN}: no reservation is used: node-2 uses {LUN} without a lease, and a reservation would stop its writes",
     ),
     ("alone", "this node guards disks, but it is alone in the cluster prod"),
     ("peers-unknown", "the store has no room for the state of this node, so its peers are not known for sure"),
@@ -82,7 +82,7 @@ WORDED = (
     ),
     ("boot-unmounted", "cannot check the next boot: /etc/crypttab: Permission denied"),
     ("boot-starts-stack", "at the next boot, udev may start md0, and write to it while another node does"),
-    ("certificate-expires", "/etc/enforcer/node.crt expires on 2027-02-01 12:00 UTC"),
+    ("certificate-expires", "the certificate /etc/enforcer/node.crt expires on 2027-02-01 12:00 UTC"),
     ("endpoint-down", "https://etcd-2:2379 has not answered since 2027-01-02 01:57 UTC: Connection refused"),
     (
         "resource-disk-unguarded",

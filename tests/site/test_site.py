@@ -17,7 +17,7 @@ from tools.site._build import build
 
 # From the logs of guests, the recorded day and the samples of releases, with the place that explains each.
 MESSAGES = {
-    "enforcer: /dev/sda1 is in use on node-1 since 12:27; not mounted (EBUSY). "
+    "enforcer: /dev/sda1 is in use on node-1 since 12:27, taken by mount; not mounted (EBUSY). "
     "Event E-9de5c7-8: enforcer explain E-9de5c7-8": "messages.html#is-in-use-on",
     "enforcer: /dev/sdc: vg is active on node-1; not opened (EBUSY). "
     "Event E-4b99c3-4: enforcer explain E-4b99c3-4": "pacemaker.html#refusals",
@@ -26,7 +26,7 @@ MESSAGES = {
     "no rule matches, and node-1 sees it too": "messages.html#no-rule-matches",
     "rule no-9p refuses it": "messages.html#rule-name",
     "stranded: node-2 (boot id cebdaddd-1e9d-4f28-a202-02f81902c459) "
-    "is gone but not proven silent": "runbook.html#a-dead-node",
+    "is gone but may still write": "runbook.html#a-dead-node",
     "wwn-0x5000c50015ea71ad is re-adopted with token 10": "messages.html#notes",
     "this command was refused before, so what it has read of the group may be out of date": "volumes.html#refusals",
     "the partition table of sda cannot be read: sda has not answered in time (partx --update /dev/sda); "
@@ -38,7 +38,25 @@ MESSAGES = {
     "enforcer-keeper does not run": "findings.html#keeper-down",
     "rule users: leaves mount, swap, dm-load of its devices to later rules and defaults": "policy.html#warnings",
 }
+# The first lines of status that name no finding.
+FIRST_LINES = {
+    "no gate is loaded": "messages.html#no-gate-is-loaded",
+    "NOT PROTECTED: enforcerd does not answer, and no gate is loaded": "messages.html#no-gate-is-loaded",
+    "NOT PROTECTED: no gate is loaded, because enforcer off has switched it off": "messages.html#no-gate-is-loaded",
+    "Gate only: enforcerd does not answer, so the loaded gate gets no new lease": "messages.html#gate-only",
+    "Unknown: enforcerd does not answer, and only root can look for the gate": "messages.html#unknown",
+    "Unknown: enforcerd does not answer, and the settings cannot be read": "messages.html#unknown",
+    first_line(status={}): "messages.html#idle",
+}
 WORDS = {"restore etcd": "runbook.html#restoring-etcd", "progress_timeout": "man/enforcer.toml.5.html"}
+# Without its code, such a message finds the section that explains its cause.
+CAUSES = {
+    "two-writers": "runbook.html#split-brain-one-device-in-use-on-two-nodes",
+    "unleased-use": "messages.html#the-lease-store-did-not-answer",
+    "reservation-missing": "messages.html#reservations",
+    "store-unreachable": "messages.html#etcd",
+    "lease-kept": "messages.html#why-a-lease-is-kept",
+}
 SEARCH = """<script>onload = () => document.body.textContent = JSON.stringify(%s.map(text => {
   const page = frames[0].document;
   Object.assign(page.getElementById("query"), {value: text}).dispatchEvent(new Event("input"));
@@ -95,7 +113,7 @@ def test_the_search_box_stays_in_sight_and_covers_no_heading(site, tmp_path, wid
 
 
 def test_a_pasted_message_finds_its_section_among_the_first_three_hits(site, tmp_path):
-    wanted = MESSAGES | WORDS
+    wanted = MESSAGES | FIRST_LINES | WORDS
     hits = first_hits(site, tmp_path, [*wanted, "*:^~("])
     assert hits.pop("*:^~(") == []
     assert {text: found for text, found in hits.items() if f"docs/{wanted[text]}" not in " ".join(found)} == {}
@@ -113,6 +131,12 @@ def test_the_first_line_of_status_finds_the_entry_of_its_finding(site, tmp_path)
     wanted = {first_line(each): each.code for each in findings()}
     hits = first_hits(site, tmp_path, [*wanted])
     assert {text: found for text, found in hits.items() if f"docs/findings.html#{wanted[text]}" not in found} == {}
+
+
+def test_a_message_without_its_code_finds_its_entry_or_its_cause(site, tmp_path):
+    wanted = {each.message: CAUSES.get(each.code, f"findings.html#{each.code}") for each in findings()}
+    hits = first_hits(site, tmp_path, [*wanted])
+    assert {text: found for text, found in hits.items() if f"docs/{wanted[text]}" not in found} == {}
 
 
 def test_all_that_a_page_loads_or_links_to_is_in_the_site(site):
