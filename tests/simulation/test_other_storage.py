@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Mounts on storage that says "not now", or that cannot tell who has reserved it."""
 
+import contextlib
 import ctypes
 
 import pytest
-from lab_site import ask, check, records, refusal, works
+from lab_site import ask, check, end, hold, records, refusal, works
 
 from tools.rig.array import ACTIVE, STANDBY, TRANSITIONING, UNAVAILABLE, WE, WERO, ScsiPath, Unknown
 from tools.simulation import disks, messages
@@ -31,20 +32,54 @@ def make_guests(site):
 @pytest.mark.parametrize("takeover", ["none", "reserve"])
 def test_a_guest_whose_host_forbids_reservation_commands_mounts_its_lun(takeover):
     def story(site):
-        plain = ScsiPath.ioctl
-
-        def ioctl(path, request, header):
-            forbidden = request == 0x2285 and ctypes.string_at(header.cmdp, 1) in b"\x5e\x5f"
-            return sense(header, 0xB, 0, 6) if forbidden else plain(path, request, header)
-
-        ScsiPath.ioctl = ioctl  # a run has a process of its own
-        for node in site.nodes:
-            node.conditions.note(messages.NO_PR_HELPER)
-        assert works(site, "mount") and works(site, "mount", 1)
-        shown = ask(site.nodes[0], "layers", devices=["8:0"])
+        with aborted_commands(site):
+            assert works(site, "mount") and works(site, "mount", 1)
+            shown = ask(site.nodes[0], "layers", devices=["8:0"])
         assert "its reservation cannot be read: the storage or a hypervisor aborts" in str(shown)
 
     check(story, takeover=takeover)
+
+
+@contextlib.contextmanager
+def aborted_commands(site, node=""):
+    """Let the reservation commands of one node fail, or those of all."""
+    plain = ScsiPath.ioctl
+
+    def ioctl(path, request, header):
+        fails = request == 0x2285 and ctypes.string_at(header.cmdp, 1) in b"\x5e\x5f" and path.who.startswith(node)
+        return sense(header, 0xB, 0, 6) if fails else plain(path, request, header)
+
+    for each in site.nodes:
+        each.conditions.note(messages.NO_PR_HELPER)
+    ScsiPath.ioctl = ioctl  # a run has a process of its own
+    yield
+    ScsiPath.ioctl = plain
+
+
+@pytest.mark.parametrize("other", ["has left its reservation", "writes to another partition"])
+def test_a_node_that_cannot_read_a_reservation_does_not_write_into_one_that_the_roster_knows(other):
+    def story(site):
+        use = hold(site, "mount")
+        with aborted_commands(site):
+            if other == "has left its reservation":
+                end(use)
+                assert until(lambda: not site.etcd.records("res/wwn"), 10)
+            assert "node-0 may have reserved it" in refusal(site, "mount", 1, disk=1)["reason"]
+        assert works(site, "mount", 1, disk=1)
+
+    check(story, stack="partitions", takeover="reserve")
+
+
+def test_a_node_that_cannot_read_a_reservation_gets_a_disk_that_its_holder_is_releasing():
+    def story(site):
+        use = hold(site, "mount")
+        with aborted_commands(site, "node-1"):
+            waiting = Use(site, Step("mount", 1))
+            sleep(0.3)
+            end(use)
+            assert waiting.worked()
+
+    check(story, takeover="reserve")
 
 
 @pytest.mark.parametrize("kind", [WE, WERO])

@@ -5,10 +5,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Collection
 
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
 from enforcer.model.reservation import Kind
+from enforcer.model.resource import ResourceId
+from enforcer.model.roster import Boot, Role, Roster
 from enforcer.storage import initiators
 from enforcer.storage._commands.not_now import passes
 from enforcer.storage.disk_access import DiskAccess
@@ -21,6 +24,26 @@ from enforcer.workflow.reservations.membership import VOLATILE, Membership
 
 # Without an answer, the use goes on with no promise for as long as it lasts. A slow moment must not cost that.
 _PATIENT_S = 12.0
+
+
+class _Unread(str):
+    """The reason if the storage has not told its reservation."""
+
+    __slots__ = ()
+
+
+def shut_out_by(trouble: str, roster: Roster, me: Boot, wanted: Collection[ResourceId]) -> str:
+    """Name a node whose reservation would make this node's writes fail, if the storage could not be asked; or "".
+
+    An idle member without a lease could not give its key back. One with a lease only joins, and yields to ours.
+    A holder of what is ``wanted`` is left to the store, so that the caller waits for its release.
+    """
+    for member in roster.members if isinstance(trouble, _Unread) else ():
+        held = [each.lease.resource for each in roster.leases_of(member.boot)]
+        stays = member.role is Role.WRITER and not any(x.meets(resource) for x in held for resource in wanted)
+        if member.node != me[0] and (stays or (member.role is Role.IDLE and not held)):
+            return f"{member.node} may have reserved it, so writes would fail; try again when the storage answers"
+    return ""
 
 
 class Fitness:
@@ -46,6 +69,7 @@ class Fitness:
         if len(names := sorted({r.lun for path in ports.paths() for r in path.resources})) > 1:
             # giving back the one would end the reservation of the other
             return f"it is leased under {len(names)} names, {' and '.join(names)}"
+        report = None
         try:
             report = await ports.report(_PATIENT_S)
             if reason := foreign(report) or ("" if report.type else self._against_neighbours(ports, kind)):
@@ -60,7 +84,7 @@ class Fitness:
             if passes(error):
                 hint = "try again; if that lasts, check the ports of the storage array: multipath -ll"
                 raise EnforcerError(f"{member.lun} cannot be reserved now: {why(error)}", hint=hint) from None
-            return why(error)
+            return _Unread(why(error)) if report is None else why(error)
         return member.unable or self._against_initiators(member) or await self._against_multipathd(ports)
 
     async def _initiators(self, ports: LunPorts) -> tuple[str, ...]:

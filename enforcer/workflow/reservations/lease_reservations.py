@@ -38,7 +38,7 @@ from enforcer.workflow.reservations._bystanders import BesideBystander, Bystande
 from enforcer.workflow.reservations._hidden_paths import HIDDEN_PATHS, noted_luns
 from enforcer.workflow.reservations._named import is_named
 from enforcer.workflow.reservations._withdrawal import withdraw
-from enforcer.workflow.reservations.fitness import Fitness
+from enforcer.workflow.reservations.fitness import Fitness, shut_out_by
 from enforcer.workflow.reservations.joining import DEPOSED, IN_USE, End, Goal, Step
 from enforcer.workflow.reservations.lun_ports import ABORT_S, LOOK_S, MOVE_S, UNANSWERED, LunPorts, why
 from enforcer.workflow.reservations.map_paths import MapPaths
@@ -168,7 +168,7 @@ class Reservations:
                     self._troubled(lun, self.trouble.get(lun) or IN_USE, passes=lun in self._passing)
             else:
                 try:
-                    if refusal := await self._try(member, shared=any(r.path for r in wanted if r.lun == lun)):
+                    if refusal := await self._try(member, [r for r in wanted if r.lun == lun]):
                         return Denied(Standing.UNKNOWN, refusal, remedy=shows(lun))
                 except EnforcerError as error:
                     return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
@@ -321,8 +321,9 @@ class Reservations:
         seen = any(self._used(dev) or self._devices.uses.older.seen_since(dev) for dev in self._devices.lost())
         return not (seen or self.used_on(lun)) and self._in_use(lun)
 
-    async def _try(self, member: Membership, *, shared: bool) -> str:
+    async def _try(self, member: Membership, wanted: Collection[ResourceId]) -> str:
         """Note whether a LUN can be reserved. Says why it cannot be used at all, or "". Raises StoreUnavailable."""
+        shared = any(resource.path for resource in wanted)
         trouble = await self.fitness.against(member, member.ports.kind(shared=shared), volatile=self._luns.volatile)
         if not trouble and member.hidden_paths.found:
             self._troubled(member.lun, HIDDEN_PATHS)
@@ -334,6 +335,7 @@ class Reservations:
             roster = await member.read()
             trouble = trouble or (writer := joining.unreserved_writer(roster, member.me))
             needed = trouble and joining.needs_reservation(roster, member.me)
+            needed = needed or shut_out_by(trouble, roster, member.me, wanted)
         self._troubled(member.lun, trouble, passes=bool(writer))
         return needed and f"{member.lun} cannot be reserved: {trouble}; and {needed}"
 
