@@ -6,6 +6,7 @@ from __future__ import annotations
 import contextlib
 import os
 import shlex
+import shutil
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -31,29 +32,40 @@ class Rebuild(NamedTuple):
     by_dracut: bool
     is_readable: bool
 
-    def command(self, into: Path) -> list[str]:
-        """Only dracut writes ``into`` a file of our choice."""
-        tool = ["dracut", "--force", str(into)] if self.by_dracut else ["update-initramfs", "-u", "-k"]
+    def command(self) -> list[str]:
+        tool = ["dracut", "--force", str(self.path)] if self.by_dracut else ["update-initramfs", "-u", "-k"]
         return [*tool, self.kernel]
 
     def run(self, runner: Runner, say: Callable[[str], None]) -> None:
         """Raises EnforcerError, OSError."""
-        # dracut deletes its file if it cannot write all of it, as on a full /boot.
-        image = self.path.resolve()
-        new = image.with_name(f".{image.name}.new")
-        command = self.command(new)
+        command = self.command()
         say(f"running: {shlex.join(command)}")
-        try:
+        with _restored_on_failure(self.path.resolve()) if self.by_dracut else contextlib.nullcontext():
             if code := runner(command):
                 said = f"{command[0]} has failed with exit code {code}, so {self.path} is as it was"
                 raise EnforcerError(said, hint="fix that, and run this again")
-            if self.by_dracut:
-                with new.open("rb") as file:
-                    os.fsync(file.fileno())
-                new.replace(image)
-        finally:
-            with contextlib.suppress(OSError):
-                new.unlink()
+
+
+@contextlib.contextmanager
+def _restored_on_failure(image: Path) -> Iterator[None]:
+    """Keep a copy, because dracut writes over the image, and deletes it if /boot is full. Raises OSError.
+
+    It does not build beside the image instead: only its own write is frozen to the disk for the boot loader.
+    """
+    copy = image.with_name(f".{image.name}.old")
+    try:
+        shutil.copy2(image, copy)
+        with copy.open("rb") as file:
+            os.fsync(file.fileno())
+    except BaseException:
+        copy.unlink(missing_ok=True)
+        raise
+    try:
+        yield
+    except BaseException:
+        copy.replace(image)
+        raise
+    copy.unlink()
 
 
 def run_tool(command: Sequence[str]) -> int:
@@ -104,7 +116,7 @@ def remove_hold(root: Path, say: Callable[[str], None], runner: Runner = run_too
         return
     for each in left:
         if each.is_readable:
-            say(f"{each.path} boots, but keeps the hold until you run: {shlex.join(each.command(each.path))}")
+            say(f"{each.path} boots, but keeps the hold; if /boot has room, run: {shlex.join(each.command())}")
         elif was_on:
             say(f"{each.path} cannot be read; if it has the hold, rebuild it with your own tool")
     for note in kdump_notes(root) if held else ():

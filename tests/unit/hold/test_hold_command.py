@@ -89,7 +89,7 @@ def test_a_removal_keeps_the_image_if_the_tool_fails_and_the_next_one_rebuilds_i
     setup(with_stacks(node).has({"etc/kdump.conf": ""}), "--hold", "--yes")
     node.stop()
     before, node.tool_status = (node.root / IMAGE).read_bytes(), 3
-    assert "keeps the hold until you run" in removal_says(node) and (node.root / IMAGE).read_bytes() == before
+    assert "but keeps the hold" in removal_says(node) and (node.root / IMAGE).read_bytes() == before
     node.tool_status = 0
     said = removal_says(node)
     assert "kdumpctl" in said and "keeps the hold" not in said
@@ -100,7 +100,7 @@ def test_a_removal_notices_a_tool_that_succeeds_without_building(node):
     setup(with_stacks(node), "--hold", "--yes")
     node.stop()
     node.build = lambda: None
-    assert "keeps the hold until you run: update-initramfs -u -k 6.12" in removal_says(node)
+    assert "keeps the hold; if /boot has room, run: update-initramfs -u -k 6.12" in removal_says(node)
 
 
 def test_a_removal_overwrites_no_image_that_it_cannot_read(node):

@@ -299,7 +299,7 @@ def test_after_a_removal_whose_rebuild_fails_the_old_initramfs_boots_and_udev_st
     site.switch_off(two)
     site.sh(one, "for tool in dracut update-initramfs; do ln -s /bin/false /usr/local/sbin/$tool; done")
     said = site.sh(one, "enforcer drain; PATH=/usr/local/sbin:$PATH dpkg --no-triggers -r mount-enforcer")
-    assert "the hold is off" in said and "keeps the hold until you run" in said
+    assert "the hold is off" in said and "but keeps the hold" in said
     assert site.boot(one, DRACUT) == "running"
     assert "thin-pool" not in one.get("/run/lab/at-switch-root").decode()
     assert {"thin-pool-tpool", "raid-v", "snap-s", "md:data"} <= site.stacks(one)
