@@ -42,7 +42,8 @@ def shut_out_by(trouble: str, roster: Roster, me: Boot, wanted: Collection[Resou
         held = [each.lease.resource for each in roster.leases_of(member.boot)]
         stays = member.role is Role.WRITER and not any(x.meets(resource) for x in held for resource in wanted)
         if member.node != me[0] and (stays or (member.role is Role.IDLE and not held)):
-            return f"{member.node} may have reserved it, so writes would fail; try again when the storage answers"
+            ways = "try again when the storage answers, or end the reservation on a node that can read it"
+            return f"{member.node} may have reserved it, so writes would fail; {ways}"
     return ""
 
 
