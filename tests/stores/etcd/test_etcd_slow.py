@@ -22,6 +22,7 @@ FLUSH_S = 1.5
 
 
 @pytest.mark.thorough
+@pytest.mark.soak
 def test_with_slow_writes_leases_are_granted_and_sessions_last(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (session, store):
         monkeypatch.setattr(module, "CALL_S", 3.0)  # as in the product

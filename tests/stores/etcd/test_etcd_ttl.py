@@ -127,6 +127,7 @@ def node(tmp_path: Path, usual_etcd: EtcdServer, monkeypatch: pytest.MonkeyPatch
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("wanted_s", [120, 4], ids=["raised", "lowered"])
+@pytest.mark.soak
 def test_a_changed_ttl_is_pending_until_the_named_command_is_typed(node: Node, wanted_s: int) -> None:
     node.restart_with("6s")
     before = node.status()["lost"]["worst_takeover_s"]
@@ -142,6 +143,7 @@ def test_a_changed_ttl_is_pending_until_the_named_command_is_typed(node: Node, w
 
 
 @pytest.mark.thorough
+@pytest.mark.soak
 def test_the_command_applies_a_cut_that_was_held_back(node: Node) -> None:
     node.restart_with("4s", cut="1s")
     node.restart_with("120s", cut="40s")

@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import pytest
 from lab_kubernetes import KubernetesCluster
 
 from tools.scaling import kubernetes_fleet
@@ -19,6 +20,7 @@ async def asked(node: KubernetesNode, *, sweeps: bool, watches: bool = False) ->
     return node.client.traffic - before
 
 
+@pytest.mark.soak
 def test_no_quiet_node_asks_more_among_24_than_among_4(kubernetes: KubernetesCluster, tmp_path: Path) -> None:
     """All nodes see one LUN, so each of them could take all others for its neighbours. Half of them do not enforce."""
 

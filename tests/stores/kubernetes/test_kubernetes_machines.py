@@ -132,6 +132,7 @@ def test_a_replacement_tries_again_only_while_it_has_the_node(kubernetes, monkey
     play(kubernetes, scenario)
 
 
+@pytest.mark.soak
 def test_a_replacement_waits_without_the_label_and_joins_without_the_leases_of_its_namesake(
     kubernetes, tmp_path_factory
 ):

@@ -52,6 +52,7 @@ def store_of(node):
     return Client(node.socket).ask("status")["store"]
 
 
+@pytest.mark.soak
 def test_a_store_that_was_emptied_is_stopped_and_rebuilt_and_the_holder_runs_on(kubernetes, boot, tmp_path):
     plugin = Plugin(tmp_path / "plugin")  # node-2 has no certificate, as on EKS
     plugin.prints(token=kubernetes.plane.tokens["system:node:node-2"])

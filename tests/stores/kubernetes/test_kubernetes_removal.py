@@ -76,6 +76,7 @@ def test_the_marks_go_only_after_the_keeper_and_then_the_node_joins_an_empty_sto
     assert joins_an_empty_store(kubernetes, node) == ""
 
 
+@pytest.mark.soak
 def test_a_detach_keeps_them_and_so_does_a_removal_that_leaves_a_lease_behind(kubernetes, node, capsys):
     node.stop("daemon")
     node.stop("keeper")

@@ -28,6 +28,7 @@ def own_cluster(control_plane, tmp_path):
         plane.stop()
 
 
+@pytest.mark.soak
 def test_setup_renews_the_copy_and_the_nodes_keep_their_sessions_and_leases(own_cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(tls, "LOOK_EVERY_S", 0)
     plane, authority = own_cluster.plane, trustme.CA()

@@ -71,6 +71,7 @@ async def granted(node):
     return isinstance(await node.take("b", budget_s=2), Granted)
 
 
+@pytest.mark.soak
 def test_one_that_hangs_stops_grants_although_its_failure_is_ignored(kubernetes, webhook, monkeypatch):
     async def scenario(c):
         one, two = await c.boot("node-1"), await c.boot("node-2")

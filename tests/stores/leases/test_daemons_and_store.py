@@ -56,6 +56,7 @@ def test_the_survivors_status_names_the_lease_of_a_dead_node(boot: Callable[...,
     assert "job: stranded, node-1 is gone but may still write" in capsys.readouterr().out
 
 
+@pytest.mark.soak
 def test_a_command_keeps_its_lease_through_a_rebuild_and_a_restart_of_its_daemon(tmp_path: Path, capsys) -> None:
     make_group().rmdir()
     server = EtcdServer(tmp_path, election_ms=200)

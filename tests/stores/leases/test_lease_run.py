@@ -66,6 +66,7 @@ def test_the_command_is_dead_before_another_node_begins(boot: Boot, faults: Faul
 
 
 @pytest.mark.timeout(0)  # what hangs has limits of its own
+@pytest.mark.soak
 def test_and_so_it_is_every_time(boot: Boot, pytestconfig: pytest.Config) -> None:
     """Each node takes over from the one before. ``pytest --lease-runs 100`` is the long run."""
     chance = random.Random(pytestconfig.getoption("--lease-seed", 7))

@@ -87,6 +87,7 @@ def test_who_goes_away_while_he_waits_gets_nothing(boot: Boot) -> None:
 
 
 @pytest.mark.thorough
+@pytest.mark.soak
 def test_all_that_a_command_has_started_ends_before_the_lease_is_given_back(boot: Boot, tmp_path: Path) -> None:
     """What it leaves behind ignores SIGTERM, and has left its session."""
     node, pids = boot("node-1"), tmp_path / "pids"

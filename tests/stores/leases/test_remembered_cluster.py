@@ -95,6 +95,7 @@ def test_a_node_stays_until_the_change_is_confirmed(boot: Callable[..., Node], c
     assert "cluster_change" not in status(node) and enforcer(node, "lease", "acquire", "theirs") == 0
 
 
+@pytest.mark.soak
 def test_a_command_runs_on_under_a_cut_when_the_whole_store_section_is_lost(boot: Callable[..., Node]) -> None:
     node = joined(boot("node-1"))
     node.run("job", wait_s=60)

@@ -127,6 +127,7 @@ def test_only_the_first_node_formats_and_both_can_run_it_again(disk: Disk, one: 
     assert first_token(disk) == made
 
 
+@pytest.mark.soak
 def test_a_node_of_another_cluster_is_told_that_it_moves(one: Node, monkeypatch) -> None:
     monkeypatch.setattr(units, "requiring", lambda _: [])
     paths = "[paths]\n" + "".join(f'{name} = "{one.root}/{name}"\n' for name in ("run_dir", "state_dir", "bpffs"))

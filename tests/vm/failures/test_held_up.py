@@ -134,7 +134,6 @@ def refused(story: Story, one: Node, two: Node, cluster: Cluster) -> Iterator[st
     cluster.wait_free(one, story.part(one))
 
 
-@pytest.mark.ci
 def test_with_all_of_it_at_once_verdicts_take_their_usual_time(refused: str, two: Node, cluster: Cluster) -> None:
     with going_on(two, ASKS_OTHERS, "answered by number"):
         verdict = verdict_s(cluster, two, refused)

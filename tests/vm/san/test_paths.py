@@ -11,7 +11,7 @@ from tools.lab.san.fabric import ISCSI, NVME, PORTALS
 from tools.lab.san.stacks import Layer
 
 
-@pytest.mark.parametrize("transport", [pytest.param(ISCSI, marks=pytest.mark.ci), NVME])
+@pytest.mark.parametrize("transport", [ISCSI, NVME])
 def test_a_lease_is_given_back_while_a_path_is_down(san, transport):
     one, two = san.nodes
     stack = made(san, Layer.BARE, san.lun if transport == ISCSI else san.namespace)
