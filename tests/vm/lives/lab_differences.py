@@ -72,7 +72,8 @@ HELD_OPEN = Difference(
 )
 # No life meets these. tests/vm/pacemaker and tests/vm/volumes/test_conversions.py show them, and their ways out.
 NVMET_AGENT = Difference(
-    "Pacemaker's agent `nvmet-namespace` starts on a disk or partition. By reading, `iSCSILogicalUnit` with SCST too.",
+    "Pacemaker's agent `nvmet-namespace` starts on a disk or partition. "
+    "Its source suggests the same of `iSCSILogicalUnit` with SCST.",
     "The kernel opens the disk, and no program of the agent has opened it before.",
     "Export a volume of a group that `LVM-activate` moves. `enforcer doctor` and `policy promote` warn of it.",
     says="",
