@@ -12,6 +12,8 @@ from __future__ import annotations
 import contextlib
 import gc
 import os
+import socket
+from unittest.mock import AsyncMock
 
 import lab_memory
 import pytest
@@ -39,6 +41,28 @@ def recorded_commands(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     commands: list[str] = []
     monkeypatch.setattr("enforcer.cli._recorded.note", lambda _settings, command, *_: commands.append(command))
     return commands
+
+
+@pytest.fixture(autouse=True, scope="session")
+def only_loopback():
+    """Fail a test that would really connect to the made-up address in its settings."""
+    plain = socket.socket.connect
+
+    def connect(self: socket.socket, address) -> None:
+        if self.family in (socket.AF_INET, socket.AF_INET6) and not address[0].startswith(("127.", "::1", "localhost")):
+            pytest.fail(f"a unit test connects to {address[0]}")
+        plain(self, address)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(socket.socket, "connect", connect)
+        yield
+
+
+@pytest.fixture
+def no_old_store(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Leave out the visit to the store that a node leaves. That has tests of its own."""
+    for step in ("check", "leave", "stay"):
+        monkeypatch.setattr(f"enforcer.install._old_store.OldStore.{step}", AsyncMock(side_effect=lambda **_: []))
 
 
 gc.disable()  # there is no garbage while thousands of tests are collected

@@ -104,7 +104,7 @@ def one_round(daemon: Remembering, *names: str) -> None:
 
 
 @pytest.fixture
-def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
+def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, no_old_store: None) -> Node:
     made = Node(tmp_path)
     monkeypatch.setattr(Sight, "tables", lambda _: made.gate)
     return made

@@ -83,6 +83,7 @@ def test_it_writes_the_kubelets_access_a_rule_and_the_order(node: JoinedNode) ->
     assert "\nBefore=kubelet.service k3s.service " in (node.root / files.ORDER).read_text()
 
 
+@pytest.mark.usefixtures("no_old_store")
 def test_it_moves_a_node_out_of_another_cluster_once_that_has_no_lease(node: JoinedNode) -> None:
     paths = "".join(f'{name} = "{node.root}/{name}"\n' for name in ("run_dir", "state_dir", "bpffs"))
     node.settings.write_text(text := node.settings.read_text() + paths)
