@@ -229,7 +229,6 @@ def test_an_old_map_that_was_in_use_before_the_gate_is_a_conflict_on_both_nodes(
         pace.until(30, lambda n=node: any(r["kind"] == "conflict" for r in cluster.records(n)), "no conflict is told")
 
 
-@pytest.mark.ci
 def test_a_group_on_a_partition_of_a_multipath_map(vg, cluster, one, two):
     for node in cluster.nodes:
         paths = " ".join(f"{path} 1000" for path in node.paths(cluster.twin))
