@@ -57,7 +57,9 @@ def record(cluster: Cluster, place: Path) -> None:
     pace.until(60, lambda: cluster.ask(one, "status")["stranded"], "no round has seen it")  # for the finding
     waits = one.spawn(f"mount -t ext4 {one.device(cluster.disk)}1 /srv/db")
     status = pace.until(30, lambda: (said := cluster.ask(one, "status"))["waiting"] and said, "nobody waits")
-    (place / "replies.json").write_text(json.dumps({"status": status, "who": cluster.ask(one, "who")}) + "\n")
+    replies = json.dumps({"status": status, "who": cluster.ask(one, "who")})
+    # The guests mount the checkout at the path that it has on the host.
+    (place / "replies.json").write_text(replies.replace(str(CHECKOUT), "/srv/checkout") + "\n")
     waits.wait()
     cluster.ask(one, "fence-confirm", node="node-2", boot_id=two.boot_id)
     time.sleep(3)
