@@ -6,13 +6,12 @@ from __future__ import annotations
 import contextlib
 import os
 import shlex
-import shutil
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from enforcer._hold import initramfs, stages
+from enforcer._hold import boot_files, initramfs, stages
 from enforcer._hold.initramfs import BadImage
 from enforcer._hold.listing import Listing
 from enforcer.model.errors import EnforcerError
@@ -32,40 +31,27 @@ class Rebuild(NamedTuple):
     by_dracut: bool
     is_readable: bool
 
-    def command(self) -> list[str]:
-        tool = ["dracut", "--force", str(self.path)] if self.by_dracut else ["update-initramfs", "-u", "-k"]
+    def command(self, into: Path) -> list[str]:
+        """Only dracut writes ``into`` a file of our choice."""
+        tool = ["dracut", "--force", str(into)] if self.by_dracut else ["update-initramfs", "-u", "-k"]
         return [*tool, self.kernel]
 
     def run(self, runner: Runner, say: Callable[[str], None]) -> None:
         """Raises EnforcerError, OSError."""
-        command = self.command()
+        # Up to version 106, dracut writes over its file in place, and deletes it if /boot is full.
+        image = self.path.resolve()
+        new = image.with_name(f".{image.name}.new")
+        command = self.command(new)
         say(f"running: {shlex.join(command)}")
-        with _restored_on_failure(self.path.resolve()) if self.by_dracut else contextlib.nullcontext():
+        try:
             if code := runner(command):
                 said = f"{command[0]} has failed with exit code {code}, so {self.path} is as it was"
                 raise EnforcerError(said, hint="fix that, and run this again")
-
-
-@contextlib.contextmanager
-def _restored_on_failure(image: Path) -> Iterator[None]:
-    """Keep a copy, because dracut writes over the image, and deletes it if /boot is full. Raises OSError.
-
-    It does not build beside the image instead: only its own write is frozen to the disk for the boot loader.
-    """
-    copy = image.with_name(f".{image.name}.old")
-    try:
-        shutil.copy2(image, copy)
-        with copy.open("rb") as file:
-            os.fsync(file.fileno())
-    except BaseException:
-        copy.unlink(missing_ok=True)
-        raise
-    try:
-        yield
-    except BaseException:
-        copy.replace(image)
-        raise
-    copy.unlink()
+            if self.by_dracut:
+                boot_files.replace(new, image)
+        finally:
+            with contextlib.suppress(OSError):
+                new.unlink()
 
 
 def run_tool(command: Sequence[str]) -> int:
@@ -116,7 +102,8 @@ def remove_hold(root: Path, say: Callable[[str], None], runner: Runner = run_too
         return
     for each in left:
         if each.is_readable:
-            say(f"{each.path} boots, but keeps the hold; if /boot has room, run: {shlex.join(each.command())}")
+            by_hand = shlex.join(each.command(each.path))
+            say(f"{each.path} boots, but keeps the hold; if /boot has room, run: {by_hand}")
         elif was_on:
             say(f"{each.path} cannot be read; if it has the hold, rebuild it with your own tool")
     for note in kdump_notes(root) if held else ():

@@ -77,6 +77,18 @@ def test_an_image_of_dracut_is_rebuilt_by_dracut_and_that_of_kdump_is_named(node
     assert done["ok"] and [*(node.root / "boot").iterdir()] == [node.root / IMAGE]
 
 
+def test_dracut_never_writes_to_the_image_that_a_reset_would_boot(node):
+    node.in_image |= DRACUT
+    before, build = (with_stacks(node).root / IMAGE).read_bytes(), node.build
+
+    def watched(into):
+        build(into=into)
+        assert (node.root / IMAGE).read_bytes() == before
+
+    node.build = watched
+    assert setup(node, "--hold", "--yes")["ok"] and (node.root / IMAGE).read_bytes() != before
+
+
 def removal_says(node):
     said = []
     rebuilding.remove_hold(node.root, said.append, node._tool, was_on=switch.turn_off(node.root))

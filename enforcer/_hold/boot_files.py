@@ -1,0 +1,39 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Replaces a file in /boot so that the boot loader finds the old one or the new one, even after a reset."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import signal
+from pathlib import Path
+
+_FIFREEZE, _FITHAW = 0xC0045877, 0xC0045878
+
+
+def replace(new: Path, old: Path) -> None:
+    """Raises OSError."""
+    with new.open("rb") as file:
+        os.fsync(file.fileno())
+    new.replace(old)
+    directory = os.open(old.parent, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(directory)
+        # Like dracut, never freeze the root filesystem. A subvolume of it has no major number.
+        if old.parent.is_mount() and os.major(device := os.fstat(directory).st_dev) and device != os.stat("/").st_dev:
+            _empty_journal(directory)
+    finally:
+        os.close(directory)
+
+
+def _empty_journal(directory: int) -> None:
+    """A sync leaves the rename in the journal, which GRUB does not read. A freeze writes it to its place."""
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # Ctrl-C must not leave it frozen
+    try:
+        try:
+            fcntl.ioctl(directory, _FIFREEZE)
+        except OSError:  # FAT has no journal and no freeze; or somebody else has frozen it
+            return
+        fcntl.ioctl(directory, _FITHAW)
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)

@@ -1,0 +1,27 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A new initramfs on a /boot of its own, as a boot loader finds it after a reset."""
+
+from tools.lab.cluster import CHECKOUT
+
+REPLACE = """
+from pathlib import Path
+from enforcer._hold import boot_files
+boot_files.replace(Path("/tmp/boot/new"), Path("/tmp/boot/image"))
+"""
+
+
+def test_a_replaced_file_is_found_without_the_journal_and_boot_stays_writable(one):
+    def sh(command):
+        return one.run(command, 120, check=True).out
+
+    one.put("/tmp/replace.py", REPLACE)
+    sh("mkdir /tmp/boot /tmp/reset; truncate -s 320M /tmp/boot.img; mkfs.xfs -qK /tmp/boot.img")
+    sh("mount -o loop /tmp/boot.img /tmp/boot; echo before > /tmp/boot/image; umount /tmp/boot")
+    try:
+        sh("mount -o loop /tmp/boot.img /tmp/boot; echo after > /tmp/boot/new")
+        sh(f"cd {CHECKOUT}; python3 < /tmp/replace.py")
+        sh("cp --sparse=always /tmp/boot.img /tmp/reset.img; touch /tmp/boot/later")
+        sh("mount -o loop,ro,norecovery,nouuid /tmp/reset.img /tmp/reset")
+        assert sh("ls /tmp/reset; cat /tmp/reset/image").split() == ["image", "after"]
+    finally:
+        one.run("umount /tmp/boot /tmp/reset; rm -r /tmp/boot /tmp/reset /tmp/boot.img /tmp/reset.img /tmp/replace.py")
