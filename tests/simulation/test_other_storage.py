@@ -5,7 +5,7 @@ import contextlib
 import ctypes
 
 import pytest
-from lab_site import ask, check, end, hold, records, refusal, works
+from lab_site import TTL_S, ask, check, end, hold, records, refusal, works
 
 from tools.rig.array import ACTIVE, STANDBY, TRANSITIONING, UNAVAILABLE, WE, WERO, ScsiPath, Unknown
 from tools.simulation import disks, messages
@@ -68,6 +68,23 @@ def test_a_node_that_cannot_read_a_reservation_does_not_write_into_one_that_the_
         assert works(site, "mount", 1, disk=1)
 
     check(story, stack="partitions", takeover="reserve")
+
+
+def test_the_commands_in_that_refusal_end_it_although_the_node_still_cannot_read_the_reservation():
+    def story(site):
+        one, two = site.nodes
+        use = hold(site, "mount")
+        with aborted_commands(site):
+            end(use)
+            assert until(lambda: not site.etcd.records("res/wwn"), 10)
+            one.power_off()
+            assert f"fence confirm {one.name} --boot-id {one.boot.id}" in refusal(site, "mount", 1)["reason"]
+            site.luns[0].array.forget()
+            sleep(2 * TTL_S)
+            ask(two, "fence-confirm", node=one.name, boot_id=one.boot.id)
+            assert works(site, "mount", 1)
+
+    check(story, takeover="reserve")
 
 
 def test_a_node_that_cannot_read_a_reservation_gets_a_disk_that_its_holder_is_releasing():

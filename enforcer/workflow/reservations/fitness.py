@@ -7,10 +7,12 @@ import asyncio
 import contextlib
 from collections.abc import Collection
 
+from enforcer.cluster.claims import fence_command
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
+from enforcer.model.lease import Holder
 from enforcer.model.reservation import Kind
-from enforcer.model.resource import ResourceId
+from enforcer.model.resource import Mode, ResourceId
 from enforcer.model.roster import Boot, Role, Roster
 from enforcer.storage import initiators
 from enforcer.storage._commands.not_now import passes
@@ -36,14 +38,17 @@ def shut_out_by(trouble: str, roster: Roster, me: Boot, wanted: Collection[Resou
     """Name a node whose reservation would make this node's writes fail, if the storage could not be asked; or "".
 
     An idle member without a lease could not give its key back. One with a lease only joins, and yields to ours.
-    A holder of what is ``wanted`` is left to the store, so that the caller waits for its release.
+    A holder of what is ``wanted`` is left to the store, so that the caller waits for its release. But the store lets
+    the writers of a cluster filesystem in side by side.
     """
     for member in roster.members if isinstance(trouble, _Unread) else ():
-        held = [each.lease.resource for each in roster.leases_of(member.boot)]
-        stays = member.role is Role.WRITER and not any(x.meets(resource) for x in held for resource in wanted)
+        held = [each.lease for each in roster.leases_of(member.boot)]
+        awaited = any(x.mode is not Mode.CW and x.resource.meets(resource) for x in held for resource in wanted)
+        stays = member.role is Role.WRITER and not awaited
         if member.node != me[0] and (stays or (member.role is Role.IDLE and not held)):
-            ways = "try again when the storage answers, or end the reservation on a node that can read it"
-            return f"{member.node} may have reserved it, so writes would fail; {ways}"
+            fence = fence_command(Holder(*member.boot, ""))
+            off = f"once it is off, end the reservation on a node that can read it, and run: {fence}"
+            return f"{member.node} may have reserved it, so writes would fail; repair the storage's paths, or {off}"
     return ""
 
 

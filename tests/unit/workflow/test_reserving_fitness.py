@@ -14,7 +14,7 @@ from lab_waiting import pass_s, until
 
 from enforcer.daemon.reporting import status
 from enforcer.model.disk_facts import Published, read
-from enforcer.model.resource import ResourceId
+from enforcer.model.resource import Mode, ResourceId
 from enforcer.storage.initiators import of_host
 from tools.rig.array import WE, WEAR, WERO
 
@@ -207,3 +207,15 @@ async def test_an_array_that_stands_still_for_ten_seconds_keeps_its_promise(tmp_
     await asyncio.sleep(0.01)
     go_on()
     assert await mounted == "" and world.holders() == {"node-1": "reservation"} and world.array.type == WE
+
+
+@story
+async def test_a_node_that_cannot_read_the_reservation_joins_a_cluster_filesystem_only_when_it_can(
+    world: World,
+) -> None:
+    one, two = world.node("node-1"), world.node("node-2")
+    assert await one.mount(mode=Mode.CW) == ""
+    world.array.unknown.add("read")
+    assert "node-1 may have reserved it" in await two.mount(mode=Mode.CW)
+    world.array.unknown.clear()
+    assert await two.mount(mode=Mode.CW) == "" and world.registered() == {"node-1", "node-2"}
