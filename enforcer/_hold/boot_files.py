@@ -20,7 +20,8 @@ def replace(new: Path, old: Path) -> None:
     try:
         os.fsync(directory)
         # Like dracut, never freeze the root filesystem. A subvolume of it has no major number.
-        if old.parent.is_mount() and os.major(device := os.fstat(directory).st_dev) and device != os.stat("/").st_dev:
+        device = os.fstat(directory).st_dev
+        if old.parent.is_mount() and os.major(device) and device != Path("/").stat().st_dev:
             _empty_journal(directory)
     finally:
         os.close(directory)

@@ -210,7 +210,7 @@ async def test_an_array_that_stands_still_for_ten_seconds_keeps_its_promise(tmp_
 
 
 @story
-async def test_a_node_that_cannot_read_the_reservation_joins_a_cluster_filesystem_only_when_it_can(
+async def test_a_node_that_cannot_read_the_reservation_joins_a_cluster_filesystem_when_it_can(
     world: World,
 ) -> None:
     one, two = world.node("node-1"), world.node("node-2")
