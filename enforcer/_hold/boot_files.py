@@ -11,8 +11,8 @@ from pathlib import Path
 _FIFREEZE, _FITHAW = 0xC0045877, 0xC0045878
 
 
-def replace(new: Path, old: Path) -> None:
-    """Raises OSError."""
+def replace(new: Path, old: Path, root: Path) -> None:
+    """``root``: the top of the system that boots from the file. Raises OSError."""
     with new.open("rb") as file:
         os.fsync(file.fileno())
     new.replace(old)
@@ -21,7 +21,7 @@ def replace(new: Path, old: Path) -> None:
         os.fsync(directory)
         # Like dracut, never freeze the root filesystem. A subvolume of it has no major number.
         device = os.fstat(directory).st_dev
-        if old.parent.is_mount() and os.major(device) and device != Path("/").stat().st_dev:
+        if os.major(device) and device != root.stat().st_dev:
             _empty_journal(directory)
     finally:
         os.close(directory)

@@ -26,6 +26,7 @@ _KDUMP = {
 class Rebuild(NamedTuple):
     """An image that must be made anew."""
 
+    root: Path
     path: Path
     kernel: str
     by_dracut: bool
@@ -44,11 +45,12 @@ class Rebuild(NamedTuple):
         command = self.command(new)
         say(f"running: {shlex.join(command)}")
         try:
+            new.unlink(missing_ok=True)  # that of a run that was killed takes room
             if code := runner(command):
                 said = f"{command[0]} has failed with exit code {code}, so {self.path} is as it was"
                 raise EnforcerError(said, hint="fix that, and run this again")
             if self.by_dracut:
-                boot_files.replace(new, image)
+                boot_files.replace(new, image, self.root)
         finally:
             with contextlib.suppress(OSError):
                 new.unlink()
@@ -69,10 +71,10 @@ def needed(root: Path, wanted: Listing | None) -> Iterator[Rebuild]:
         try:
             stage = stages.of_image(path, "")
         except BadImage:
-            yield Rebuild(path, kernel, not (root / "usr/sbin/mkinitramfs").exists(), is_readable=False)
+            yield Rebuild(root, path, kernel, not (root / "usr/sbin/mkinitramfs").exists(), is_readable=False)
         else:
             if stage.hold != wanted:
-                yield Rebuild(path, kernel, stage.dracut is not None, is_readable=True)
+                yield Rebuild(root, path, kernel, stage.dracut is not None, is_readable=True)
 
 
 def kdump_notes(root: Path) -> list[str]:

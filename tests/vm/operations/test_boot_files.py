@@ -6,7 +6,7 @@ from tools.lab.cluster import CHECKOUT
 REPLACE = """
 from pathlib import Path
 from enforcer._hold import boot_files
-boot_files.replace(Path("/tmp/boot/new"), Path("/tmp/boot/image"))
+boot_files.replace(Path("/tmp/boot/6.12/new"), Path("/tmp/boot/6.12/image"), Path("/"))
 """
 
 
@@ -16,12 +16,13 @@ def test_a_replaced_file_is_found_without_the_journal_and_boot_stays_writable(on
 
     one.put("/tmp/replace.py", REPLACE)
     sh("mkdir /tmp/boot /tmp/reset; truncate -s 320M /tmp/boot.img; mkfs.xfs -qK /tmp/boot.img")
-    sh("mount -o loop /tmp/boot.img /tmp/boot; echo before > /tmp/boot/image; umount /tmp/boot")
+    sh("mount -o loop /tmp/boot.img /tmp/boot; mkdir /tmp/boot/6.12")
+    sh("echo before > /tmp/boot/6.12/image; umount /tmp/boot")
     try:
-        sh("mount -o loop /tmp/boot.img /tmp/boot; echo after > /tmp/boot/new")
+        sh("mount -o loop /tmp/boot.img /tmp/boot; echo after > /tmp/boot/6.12/new")
         sh(f"cd {CHECKOUT}; python3 < /tmp/replace.py")
         sh("cp --sparse=always /tmp/boot.img /tmp/reset.img; touch /tmp/boot/later")
         sh("mount -o loop,ro,norecovery,nouuid /tmp/reset.img /tmp/reset")
-        assert sh("ls /tmp/reset; cat /tmp/reset/image").split() == ["image", "after"]
+        assert sh("ls /tmp/reset/6.12; cat /tmp/reset/6.12/image").split() == ["image", "after"]
     finally:
         one.run("umount /tmp/boot /tmp/reset; rm -r /tmp/boot /tmp/reset /tmp/boot.img /tmp/reset.img /tmp/replace.py")
