@@ -79,9 +79,9 @@ def test_the_commands_in_that_refusal_end_it_although_the_node_still_cannot_read
             assert until(lambda: not site.etcd.records("res/wwn"), 10)
             one.power_off()
             assert f"fence confirm {one.name} --boot-id {one.boot.id}" in refusal(site, "mount", 1)["reason"]
-            site.luns[0].array.forget()
             sleep(2 * TTL_S)
             ask(two, "fence-confirm", node=one.name, boot_id=one.boot.id)
+            site.luns[0].array.forget()  # as by "reservation clear" on a third node
             assert works(site, "mount", 1)
 
     check(story, takeover="reserve")
