@@ -295,7 +295,8 @@ def test_check_mode_shows_a_new_policy_and_leaves_the_old_one(site: Site) -> Non
 
 
 def test_the_journals_hold_no_secret(site: Site) -> None:
-    journals = "".join(site.on_both("journalctl -o cat --no-pager"))
+    # journald still writes under the image's machine id, and without --merge only that of let_in is read
+    journals = "".join(site.on_both("journalctl --merge -o cat --no-pager"))
     assert "Invoked with" in journals and [secret for secret in site.secrets if secret in journals] == []
 
 
