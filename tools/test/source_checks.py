@@ -21,6 +21,14 @@ def missing_licences(root: Path) -> Iterator[str]:
             yield f"{file.relative_to(root)}:1: the first line must be: # {LICENCE}"
 
 
+def twin_names(root: Path) -> Iterator[str]:
+    """Find test files that one run of pytest cannot import together. A run of a single area would not notice."""
+    first: dict[tuple[str, str], Path] = {}
+    for file in sorted(file.relative_to(root) for file in root.glob("tests/*/**/test_*.py")):
+        if (other := first.setdefault((file.parts[1], file.name), file)) != file:
+            yield f"{file}:1: {other} has the same name, so pytest cannot collect both; rename one"
+
+
 def wrong_seconds(root: Path) -> Iterator[str]:
     """Check that the seconds of all ``ci`` cases in virtual machines are listed, and fit into their total."""
     top, name = root / "tests/vm", f"tests/vm/{areas.SECONDS}"
@@ -45,7 +53,7 @@ def wrong_seconds(root: Path) -> Iterator[str]:
 
 def main(root: Path = ROOT) -> int:
     """Print the findings, and return the exit code."""
-    found = [*missing_licences(root), *wrong_seconds(root), *private_names(root)]
+    found = [*missing_licences(root), *twin_names(root), *wrong_seconds(root), *private_names(root)]
     for line in found:
         print(line)
     return 1 if found else 0

@@ -26,6 +26,8 @@ GOOD = {
     [
         (SECONDS, TABLE, ""),
         ("tools/b.py", "\n" + HEAD, "tools/b.py:1: the first line must be"),
+        ("tests/vm/san/test_b.py", HEAD, "tests/vm/san/test_b.py:1: tests/vm/gate/test_b.py has the same name"),
+        ("tests/unit/test_b.py", HEAD, ""),
         ("tests/vm/gate/test_b.py", HEAD + "\n\n@pytest.mark.ci\n", "tests/vm/gate/test_b.py:4: CI runs cases"),
         (SECONDS, TABLE.replace("most = 10", "most = 9.5"), f"{SECONDS}:2: the ci cases take 10 s, at most 9.5 s"),
         (SECONDS, TABLE + '"gate/test_c.py" = 0\n', f"{SECONDS}:5: there is no file tests/vm/gate/test_c.py"),
