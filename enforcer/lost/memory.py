@@ -10,6 +10,7 @@ import resource
 from pathlib import Path
 
 _MCL_CURRENT, _MCL_FUTURE, _MCL_ONFAULT = 1, 2, 4
+_MADV_NOHUGEPAGE = 15
 STACK_BYTES = 256 << 10  # of a thread; glibc's 8 MiB would be locked, and so taken, whole
 
 
@@ -23,6 +24,8 @@ def lock_memory(log: logging.Logger, *, as_used: bool = False) -> None:
     if not _unlimited(libc):
         log.warning("cannot lock memory: that needs CAP_IPC_LOCK, or LimitMEMLOCK=infinity")
         return
+    if as_used:
+        _avoid_huge_pages(libc)
     if hasattr(libc, "malloc_trim"):  # only glibc has it
         libc.malloc_trim(0)  # what the start has freed could not be given back later
     if libc.mlockall(_MCL_CURRENT | _MCL_FUTURE | (_MCL_ONFAULT if as_used else 0)):
@@ -47,9 +50,28 @@ def _unlimited(libc: ctypes.CDLL) -> bool:
         resource.setrlimit(resource.RLIMIT_MEMLOCK, (soft, hard))
 
 
+def _avoid_huge_pages(libc: ctypes.CDLL) -> None:
+    """Keep khugepaged from filling the holes in the heaps, which would then be locked too: 2 MiB for one used page.
+
+    PR_SET_THP_DISABLE would do that for later mappings as well, but each program that this one starts inherits it.
+    """
+    for row in _mappings():
+        if row[5:] in ([], [b"[heap]"]):
+            start, end = _range(row)
+            libc.madvise(ctypes.c_void_p(start), ctypes.c_size_t(end - start), _MADV_NOHUGEPAGE)
+
+
+def _mappings() -> list[list[bytes]]:
+    return [line.split(maxsplit=5) for line in Path("/proc/self/maps").read_bytes().splitlines()]
+
+
+def _range(row: list[bytes]) -> tuple[int, int]:
+    start, end = row[0].split(b"-")
+    return int(start, 16), int(end, 16)
+
+
 def _code() -> list[tuple[int, int]]:
     """List the addresses of the program and its libraries, with their constants (proc_pid_maps(5))."""
-    rows = [line.split(maxsplit=5) for line in Path("/proc/self/maps").read_bytes().splitlines()]
+    rows = _mappings()
     programs = {row[5] for row in rows if b"x" in row[1] and row[4] != b"0"}
-    ranges = (row[0].split(b"-") for row in rows if row[-1] in programs and row[1].startswith(b"r"))
-    return [(int(start, 16), int(end, 16)) for start, end in ranges]
+    return [_range(row) for row in rows if row[-1] in programs and row[1].startswith(b"r")]
