@@ -177,6 +177,8 @@ def test_a_lun_is_added_as_the_manual_says(reader: Reader) -> None:
     assert len({reader.sh(node, "enforcer policy check | tail -1") for node in reader.nodes}) == 1
     reader.sh("node-1", "mkfs.ext4 -q /dev/sdb && mount /dev/sdb /mnt")
     assert not reader.nodes["node-2"].run("mount /dev/sdb /mnt", 120).ok
+    reader.sh("node-1", "umount /mnt")  # no node leaves a store in which another holds one of its LUNs
+    reader.sh("node-2", "mount /dev/sdb /mnt && umount /mnt")
 
 
 @pytest.mark.usefixtures("seen")
