@@ -40,33 +40,25 @@ def parse(image: bytes) -> str:
 
 
 def _parse(image: bytes) -> str:
-    if image[:4] != b"\x7fELF":
+    if image[:4] != b"\x7fELF" or not {image[4], image[5]} <= {1, 2}:
         return ""
     from elftools.common.utils import struct_parse
-    from elftools.elf.elffile import ELFFile
+    from elftools.elf.structs import ELFStructs  # ELFFile would load the DWARF reader too: 1.3 MB of locked memory
 
-    stream = io.BytesIO(_without_sections(image))
-    elf = ELFFile(stream)
-    order = "<" if elf.little_endian else ">"
-    for index in range(min(int(elf.header["e_phnum"]), _MOST_SEGMENTS)):
-        position = int(elf.header["e_phoff"]) + index * int(elf.header["e_phentsize"])
-        segment = struct_parse(elf.structs.Elf_Phdr, stream, stream_pos=position)
+    stream, order = io.BytesIO(image), "<" if image[5] == 1 else ">"
+    structs = ELFStructs(little_endian=order == "<", elfclass=32 * image[4])
+    structs.create_basic_structs()
+    structs.create_advanced_structs()
+    header = struct_parse(structs.Elf_Ehdr, stream)
+    for index in range(min(int(header["e_phnum"]), _MOST_SEGMENTS)):
+        position = int(header["e_phoff"]) + index * int(header["e_phentsize"])
+        segment = struct_parse(structs.Elf_Phdr, stream, stream_pos=position)
         if segment["p_type"] == "PT_NOTE":
             start = int(segment["p_offset"])
             found = _build_id_note(image[start : start + int(segment["p_filesz"])], order)
             if found:
                 return found
     return ""
-
-
-def _without_sections(image: bytes) -> bytes:
-    """The same file with one empty section: the true section table is mostly beyond what was read."""
-    wide = image[4] == 2
-    order = "<" if image[5] == 1 else ">"
-    copy = bytearray(image)
-    struct.pack_into(order + ("Q" if wide else "I"), copy, 0x28 if wide else 0x20, len(image))
-    struct.pack_into(order + "HHH", copy, 0x3A if wide else 0x2E, 64 if wide else 40, 1, 0)
-    return bytes(copy) + bytes(64)
 
 
 def _build_id_note(notes: bytes, order: str) -> str:
