@@ -39,6 +39,12 @@ print(kib("RssAnon") - before, int(rollup[rollup.index("Locked:") + 1]) - kib("R
     assert grown_kib < -10_000 and locked_beyond_the_heap_kib > 0 and not done.stderr
 
 
+def test_the_locked_heap_gets_no_huge_pages() -> None:
+    done = program("lock_memory(logging.getLogger(), as_used=True); print(open('/proc/self/smaps').read())")
+    flags = done.stdout.partition("[heap]")[2].partition("VmFlags:")[2].splitlines()[0].split()
+    assert ("nh" in flags) is Path("/sys/kernel/mm/transparent_hugepage").exists()
+
+
 @pytest.mark.parametrize("as_used", [True, False])
 def test_under_a_limit_nothing_is_locked_and_the_log_says_why(as_used: bool) -> None:
     code = f"lock_memory(logging.getLogger(), as_used={as_used}); mmap.mmap(-1, 1 << 28); print(kib('VmLck'))"
