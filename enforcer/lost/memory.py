@@ -11,6 +11,7 @@ from pathlib import Path
 
 _MCL_CURRENT, _MCL_FUTURE, _MCL_ONFAULT = 1, 2, 4
 _MADV_NOHUGEPAGE = 15
+_M_ARENA_MAX = -8
 STACK_BYTES = 256 << 10  # of a thread; glibc's 8 MiB would be locked, and so taken, whole
 
 
@@ -27,6 +28,7 @@ def lock_memory(log: logging.Logger, *, as_used: bool = False) -> None:
     if as_used:
         _avoid_huge_pages(libc)
     if hasattr(libc, "malloc_trim"):  # only glibc has it
+        libc.mallopt(_M_ARENA_MAX, 1)  # later threads share the heaps: what one frees in its own would stay locked
         libc.malloc_trim(0)  # what the start has freed could not be given back later
     if libc.mlockall(_MCL_CURRENT | _MCL_FUTURE | (_MCL_ONFAULT if as_used else 0)):
         log.warning("cannot lock memory: %s", os.strerror(ctypes.get_errno()))
