@@ -59,7 +59,9 @@ def node(tmp_path: Path, daemon: Daemon, monkeypatch: pytest.MonkeyPatch) -> Nod
     monkeypatch.setattr(drain, "_number", lambda path: made.numbers.get(path, LEASED["dev"]))
     monkeypatch.setattr(drain, "commands", lambda _: iter(()))
     monkeypatch.setattr(drain, "_advance", lambda command, *_: made.ran.append(command))
-    monkeypatch.setattr(drain.time, "sleep", lambda _: daemon.replies.update(who={**WHO, "devices": []}))
+    # Only the drain's own pause frees the disk, and not that of a thread which another test has left.
+    clock = SimpleNamespace(**vars(drain.time) | {"sleep": lambda _: daemon.replies.update(who={**WHO, "devices": []})})
+    monkeypatch.setattr(drain, "time", clock)
     return made
 
 
