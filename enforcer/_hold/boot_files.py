@@ -3,18 +3,23 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import signal
 from pathlib import Path
 
 _FIFREEZE, _FITHAW = 0xC0045877, 0xC0045878
+_NO_FREEZE = (errno.EOPNOTSUPP, errno.EBUSY, errno.EPERM)  # FAT; frozen by somebody else; in a container
 
 
 def replace(new: Path, old: Path, root: Path) -> None:
     """``root``: the top of the system that boots from the file. Raises OSError."""
     with new.open("rb") as file:
-        os.fsync(file.fileno())
+        try:
+            os.fsync(file.fileno())
+        except OSError as error:
+            raise OSError(error.errno, error.strerror, str(new)) from None
     new.replace(old)
     directory = os.open(old.parent, os.O_RDONLY | os.O_DIRECTORY)
     try:
@@ -23,6 +28,9 @@ def replace(new: Path, old: Path, root: Path) -> None:
         device = os.fstat(directory).st_dev
         if os.major(device) and device != root.stat().st_dev:
             _empty_journal(directory)
+    except OSError as error:  # an error of a descriptor names no file
+        said = f"{error.strerror}, so the new file may not be on the disk: check that before a reboot"
+        raise OSError(error.errno, said, str(old)) from None
     finally:
         os.close(directory)
 
@@ -33,8 +41,10 @@ def _empty_journal(directory: int) -> None:
     try:
         try:
             fcntl.ioctl(directory, _FIFREEZE)
-        except OSError:  # FAT has no journal and no freeze; or somebody else has frozen it
-            return
+        except OSError as error:
+            if error.errno in _NO_FREEZE:
+                return
+            raise
         fcntl.ioctl(directory, _FITHAW)
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
