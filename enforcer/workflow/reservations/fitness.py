@@ -47,7 +47,8 @@ def shut_out_by(trouble: str, roster: Roster, me: Boot, wanted: Collection[Resou
         stays = member.role is Role.WRITER and not awaited
         if member.node != me[0] and (stays or (member.role is Role.IDLE and not held)):
             fence = fence_command(Holder(*member.boot, ""))
-            off = f"once it is off, confirm that and end the reservation on another node before you try again: {fence}"
+            then = "then end the reservation on a node that can read it, and only then try again"
+            off = f"once it is off, confirm that, {then}; to confirm: {fence}"
             return f"{member.node} may have reserved it, so writes would fail; repair the storage's paths, or {off}"
     return ""
 
