@@ -175,7 +175,16 @@ async def put_together(
         base, core, sections, accept, lambda: [*warnings.findings(), *hold.findings(), *cib.found]
     )
     rounds = rounds_wiring.wire(
-        base, core, consent, lvm.volumes, named.leases, pools.older, leasing.writers, report, leasing.peer_uses
+        base,
+        core,
+        consent,
+        lvm.volumes,
+        named.leases,
+        pools.older,
+        leasing.writers,
+        report,
+        leasing.peer_uses,
+        leasing.disk_leases,
     )
     queries = stack.enter_context(queries_wiring.wired(base, core, rounds.conflicts, report.unasked, mounted.places))
     features: Feature = together(

@@ -14,6 +14,7 @@ from enforcer.daemon import lock
 from enforcer.daemon.backends import is_multi_attached
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
+from enforcer.daemon.leasing._disk_leases import DiskLeases
 from enforcer.daemon.leasing._spared_luns import review
 from enforcer.daemon.leasing.lease_news import LeaseNews
 from enforcer.daemon.leasing.lease_records import LeaseRecords
@@ -53,6 +54,7 @@ class Leasing(Feature):
     news: LeaseNews
     writers: UnleasedWriters | None = None
     peer_uses: PeerUses | None = None
+    disk_leases: DiskLeases | None = None
 
 
 def wire(
@@ -94,7 +96,8 @@ def wire(
     news = LeaseNews(base.news)
     writers = UnleasedWriters(devices, uncounted, disks)
     binding = Binding(_terms.free_marker(base.run_dir, base.settings.store), base.store_state, session.facts)
-    tell = to_all(promises.tell, binding.hear, news.hear, LeaseRecords(notice).hear, writers.hear)
+    disk_leases = DiskLeases()
+    tell = to_all(promises.tell, binding.hear, news.hear, LeaseRecords(notice).hear, writers.hear, disk_leases.hear)
     paths = PathChecks(devices, disks, notice, killed=lock.killed(base.run_dir))
     checks = GrantChecks(peer_uses, RememberedCluster(store, me, change), uses, base.store_state, hear_refusal)
 
@@ -141,6 +144,7 @@ def wire(
         news=news,
         writers=writers,
         peer_uses=peer_uses,
+        disk_leases=disk_leases,
         status=(
             partial(status.of_leases, leases),
             partial(status.of_reservations, reservations, watch, bystanders),

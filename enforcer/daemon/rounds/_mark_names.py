@@ -4,10 +4,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 from dataclasses import replace
 from pathlib import Path
 
+from enforcer.daemon.leasing._disk_leases import DiskLeases
 from enforcer.model.clock import boot_ns
 from enforcer.model.disk_facts import ANY_LUN, Published
 from enforcer.storage.vetoes import system_id
@@ -32,18 +34,33 @@ class MarkNames:
     async def added_to(self, mine: Published) -> Published:
         """Add the names that differ from the node's, and the LUNs that it uses without a lease."""
         host = os.uname().nodename
-        now = host, self._leases.vetoes.grants
-        if now != self._read_for or boot_ns() >= self._next_ns:
-            directory = os.environ.get("LVM_SYSTEM_DIR", system_id.DIRECTORY)
-            self._system_id = (await asyncio.to_thread(system_id.learn, self._root, host, directory)).own
-            self._read_for = now
-            self._next_ns = boot_ns() + _REREAD_NS
+        await self._read(host)
         return replace(
             mine,
             host=host if host != self._node and host.isprintable() else "",
             system_id=self._system_id if self._system_id != self._node else "",
             unleased=self._unleased(),
         )
+
+    async def until_due(self, disk_leases: DiskLeases, round_s: float) -> None:
+        """Wait for the next round. It is due at once if a lease may leave a system ID that the others do not know.
+
+        They would take the group for a stranger's, and refuse its move.
+        """
+        known = self._system_id
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(round_s):
+                while self._system_id == known:
+                    await disk_leases.next_change()
+                    await self._read(os.uname().nodename)
+
+    async def _read(self, host: str) -> None:
+        now = host, self._leases.vetoes.grants
+        if now != self._read_for or boot_ns() >= self._next_ns:
+            directory = os.environ.get("LVM_SYSTEM_DIR", system_id.DIRECTORY)
+            self._system_id = (await asyncio.to_thread(system_id.learn, self._root, host, directory)).own
+            self._read_for = now
+            self._next_ns = boot_ns() + _REREAD_NS
 
     def _unleased(self) -> frozenset[str]:
         """A round says that a disk is guarded before it leases the uses that are older than the guard."""

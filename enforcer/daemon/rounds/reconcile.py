@@ -43,15 +43,18 @@ class Reconciler:
         on_look: Iterable[Callable[[Telling], Awaitable[None]]] = (),
         on_leases: Iterable[Callable[[tuple[HeldLease, ...]], Awaitable[None]]] = (),
         report: Callable[[], Awaitable[bool]] | None = None,
+        pause: Callable[[float], Awaitable[None]] | None = None,
     ) -> None:
         """``state`` is written here. ``report`` tells a stopped store what this node uses.
 
         ``on_look`` hear of each look at the store, and may raise StoreUnavailable. ``on_leases`` hear of its leases.
+        ``pause`` waits between two rounds, for at most the given seconds.
         """
         self._devices, self._leases, self._neighbours = devices, leases, neighbours
         self._uncounted, self._covered, self._state = uncounted, covered, state
         self.told = list(on_leases)
         self._report = report
+        self._pause = pause or asyncio.sleep
         self._others = list(on_look)
 
     def also(self, compare: Callable[[Telling], Awaitable[None]]) -> None:
@@ -61,7 +64,7 @@ class Reconciler:
     async def run(self) -> None:
         """For ever."""
         while True:
-            await asyncio.sleep(EVERY_S)
+            await self._pause(EVERY_S)
             await self.once()
 
     async def once(self) -> None:

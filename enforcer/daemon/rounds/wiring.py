@@ -11,6 +11,7 @@ from enforcer.cluster.store import TellsNearby
 from enforcer.daemon.backends import make_board
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
+from enforcer.daemon.leasing._disk_leases import DiskLeases
 from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.daemon.reporting import status
 from enforcer.daemon.rounds._fenced_peers import FencedPeers, guarded_and_fenced
@@ -51,6 +52,7 @@ def wire(
     writers: UnleasedWriters | None = None,
     report: Reports | None = None,
     peer_uses: PeerUses | None = None,
+    disk_leases: DiskLeases | None = None,
 ) -> Rounds:
     me, store, notice = base.me, base.store, base.recorder.notice
     devices, leases = core.devices, core.leases
@@ -69,6 +71,7 @@ def wire(
         store_device=base.settings.store.device,
         most_bytes=8 * FEW_USES_BYTES if roomy else FEW_USES_BYTES,
     )
+    mark_names = MarkNames(me.node, base.disks.root, devices, leases)
     neighbours = Neighbours(
         store,
         devices,
@@ -81,7 +84,7 @@ def wire(
         former=FormerNames(base.machine.former_names, me, store, notice, since_ns=base.began_ns),
         initiators=None if base.reserved.none else core.reservations.fitness.initiators,
         report=report,
-        mark_names=MarkNames(me.node, base.disks.root, devices, leases),
+        mark_names=mark_names,
         own_uses=own_uses,
         peer_uses=peer_uses,
     )
@@ -102,6 +105,7 @@ def wire(
             on_look=features.on_look,
             on_leases=features.on_leases,
             report=rebuild.report,
+            pause=partial(mark_names.until_due, disk_leases) if disk_leases else None,
         )
 
     beside_pacemaker = devices.alone and base.settings.cluster.view is ViewKind.PACEMAKER
