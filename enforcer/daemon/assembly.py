@@ -45,6 +45,7 @@ from enforcer.daemon.judging import wiring as judging_wiring
 from enforcer.daemon.judging.selftest_verb import SelftestVerb
 from enforcer.daemon.kubernetes import wiring as kubernetes_wiring
 from enforcer.daemon.leasing import wiring as leasing_wiring
+from enforcer.daemon.leasing._disk_leases import DiskLeases
 from enforcer.daemon.lvm import wiring as lvm_wiring
 from enforcer.daemon.mounted import wiring as mounted_wiring
 from enforcer.daemon.named import wiring as named_wiring
@@ -133,8 +134,15 @@ async def put_together(
     view = make_view(base.settings, devices.resolve, base.recorder.notice, base.disks, cib.hear)
     outside.push_async_callback(view.close)
     files = Files(base.settings, lambda: configuration.taken, audit_only=start.audit_only)
+    disk_leases = DiskLeases()
     leasing = leasing_wiring.wire(
-        base, kernel.tables, devices, view, lambda: unconfirmed(files.found.settings), outdated.watch.hear_refusal
+        base,
+        kernel.tables,
+        devices,
+        view,
+        lambda: unconfirmed(files.found.settings),
+        outdated.watch.hear_refusal,
+        disk_leases,
     )
     fencing = await stack.enter_async_context(fencing_wiring.wired(base, view, leasing.peer_uses))
     core = leasing.core
@@ -184,7 +192,7 @@ async def put_together(
         leasing.writers,
         report,
         leasing.peer_uses,
-        leasing.disk_leases,
+        disk_leases,
     )
     queries = stack.enter_context(queries_wiring.wired(base, core, rounds.conflicts, report.unasked, mounted.places))
     features: Feature = together(

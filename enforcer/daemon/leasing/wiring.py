@@ -54,7 +54,6 @@ class Leasing(Feature):
     news: LeaseNews
     writers: UnleasedWriters | None = None
     peer_uses: PeerUses | None = None
-    disk_leases: DiskLeases | None = None
 
 
 def wire(
@@ -64,6 +63,7 @@ def wire(
     view: ClusterView,
     change: Callable[[], Change | None] = lambda: None,
     hear_refusal: RefusalListener | None = None,
+    disk_leases: DiskLeases | None = None,
 ) -> Leasing:
     """Make this node's leases, which complete the core. ``change()``: of the cluster, if the settings ask for one."""
     store, me, disks, notice = base.store, base.me, base.disks, base.recorder.notice
@@ -96,7 +96,7 @@ def wire(
     news = LeaseNews(base.news)
     writers = UnleasedWriters(devices, uncounted, disks)
     binding = Binding(_terms.free_marker(base.run_dir, base.settings.store), base.store_state, session.facts)
-    disk_leases = DiskLeases()
+    disk_leases = disk_leases or DiskLeases()
     tell = to_all(promises.tell, binding.hear, news.hear, LeaseRecords(notice).hear, writers.hear, disk_leases.hear)
     paths = PathChecks(devices, disks, notice, killed=lock.killed(base.run_dir))
     checks = GrantChecks(peer_uses, RememberedCluster(store, me, change), uses, base.store_state, hear_refusal)
@@ -144,7 +144,6 @@ def wire(
         news=news,
         writers=writers,
         peer_uses=peer_uses,
-        disk_leases=disk_leases,
         status=(
             partial(status.of_leases, leases),
             partial(status.of_reservations, reservations, watch, bystanders),

@@ -52,7 +52,8 @@ class MarkNames:
             async with asyncio.timeout(round_s):
                 while self._system_id == known:
                     await disk_leases.next_change()
-                    await self._read(os.uname().nodename)
+                    with contextlib.suppress(Exception):  # the round reads again, and logs the failure
+                        await self._read(os.uname().nodename)
 
     async def _read(self, host: str) -> None:
         now = host, self._leases.vetoes.grants
