@@ -3,16 +3,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from lab_node import SECOND, B, make_node, run
+from lab_node import SECOND, B, make_node, run, turn
 
+from enforcer.daemon.leasing._disk_leases import DiskLeases
 from enforcer.daemon.rounds import _mark_names
 from enforcer.daemon.rounds._mark_names import MarkNames
 from enforcer.model.disk_facts import ANY_LUN, Published, read
+from enforcer.model.resource import ResourceId
+from enforcer.model.volumes import METADATA, VOLUME
 
 MINE = Published(frozenset({B.lun}))
 IDLE = replace(MINE, unleased=frozenset())
@@ -21,6 +25,7 @@ IDLE = replace(MINE, unleased=frozenset())
 class Publisher:
     def __init__(self, node, monkeypatch):
         self.node, self.host = node, "node-1"
+        self._patch = monkeypatch
         node.devices.unseen = False
         self._names = MarkNames("node-1", node.sysfs, node.devices, node.leases)
         monkeypatch.delenv("LVM_SYSTEM_DIR", raising=False)
@@ -34,6 +39,21 @@ class Publisher:
         settings = 'local { system_id = "ha2" extra_system_ids = ["stranger"] } global/system_id_file = "/etc/id"'
         (self.node.sysfs / "etc/id").write_text("filed\n")
         (self.node.sysfs / "etc/lvm/lvmlocal.conf").write_text(f'{settings} global/system_id_source = "{name}"')
+
+    def is_due_at_once(self, leased):
+        async def wait():
+            disk_leases = DiskLeases()
+            await self.node.hold(self.node.there[SECOND])
+            disk_leases.hear({leased: None}, [leased])
+            waiting = asyncio.create_task(self._names.until_due(disk_leases, 3600))
+            await turn()
+            return waiting.done()
+
+        async def here(work, *arguments):
+            return work(*arguments)
+
+        self._patch.setattr(_mark_names.asyncio, "to_thread", here)
+        return run(wait())
 
     def heard(self):
         return read(run(self._names.added_to(MINE)).entries())
@@ -70,6 +90,17 @@ def test_new_settings_are_read_after_a_lease_or_a_minute_and_a_new_host_name_at_
     assert not publisher.heard().system_id
     publisher.host = "db1"
     assert publisher.heard().system_id == "db1"
+
+
+@pytest.mark.parametrize(
+    ("source", "path", "at_once"),
+    [("file", (), True), ("file", (METADATA,), True), ("file", (f"{VOLUME}1",), False), ("lvmlocal", (), False)],
+)
+def test_a_lease_that_may_write_a_new_system_id_makes_the_round_due_at_once(publisher, source, path, at_once):
+    publisher.source("lvmlocal")
+    publisher.heard()
+    publisher.source(source)
+    assert publisher.is_due_at_once(ResourceId(B.lun, path)) is at_once
 
 
 @pytest.mark.parametrize("source", ["lvmlocal", "unknown to this version"])
