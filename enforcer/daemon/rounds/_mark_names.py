@@ -6,10 +6,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
 
-from enforcer.daemon.leasing._disk_leases import DiskLeases
 from enforcer.model.clock import boot_ns
 from enforcer.model.disk_facts import ANY_LUN, Published
 from enforcer.storage.vetoes import system_id
@@ -42,16 +42,16 @@ class MarkNames:
             unleased=self._unleased(),
         )
 
-    async def until_due(self, disk_leases: DiskLeases, round_s: float) -> None:
+    async def until_due(self, next_lease: Callable[[], Awaitable[None]], round_s: float) -> None:
         """Wait for the next round. It is due at once if a lease may leave a system ID that the others do not know.
 
-        They would take the group for a stranger's, and refuse its move.
+        They would take the group for a stranger's, and refuse its move. ``next_lease()`` waits for such a lease.
         """
         known = self._system_id
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(round_s):
                 while self._system_id == known:
-                    await disk_leases.next_change()
+                    await next_lease()
                     with contextlib.suppress(Exception):  # the round reads again, and logs the failure
                         await self._read(os.uname().nodename)
 

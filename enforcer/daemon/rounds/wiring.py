@@ -105,7 +105,7 @@ def wire(
             on_look=features.on_look,
             on_leases=features.on_leases,
             report=rebuild.report,
-            pause=partial(mark_names.until_due, disk_leases) if disk_leases else None,
+            pause=partial(mark_names.until_due, disk_leases.next_change) if disk_leases else None,
         )
 
     beside_pacemaker = devices.alone and base.settings.cluster.view is ViewKind.PACEMAKER

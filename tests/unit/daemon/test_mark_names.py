@@ -45,7 +45,7 @@ class Publisher:
             disk_leases = DiskLeases()
             await self.node.hold(self.node.there[SECOND])
             disk_leases.hear({leased: None}, [leased])
-            waiting = asyncio.create_task(self._names.until_due(disk_leases, 3600))
+            waiting = asyncio.create_task(self._names.until_due(disk_leases.next_change, 3600))
             await turn()
             return waiting.done()
 
