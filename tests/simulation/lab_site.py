@@ -7,7 +7,7 @@ import json
 from tools.simulation import runs
 from tools.simulation.conditions import Fault
 from tools.simulation.play import READY_S, play
-from tools.simulation.scheduler import sleep, until
+from tools.simulation.scheduler import sleep, until, world
 from tools.simulation.steps import Step
 from tools.simulation.storage import Setup
 from tools.simulation.uses import Use
@@ -22,7 +22,8 @@ def check(story, **setup):
         sleep(2 * READY_S)
         story(site)
         for node in site.nodes:
-            node.boot.judge_tasks()
+            is_stopped = any(each.stopped_until_s > world.now for each in node.boot.running.values())
+            node.boot.judge_tasks(midway=is_stopped)
 
     result = runs.run(whole, Setup(**{"ttl_s": TTL_S, **setup}))
     print(result.trace)
