@@ -304,6 +304,10 @@ static __always_inline int judge_open(struct enf_config *c, __u32 dev, bool writ
 	a->dev = dev;
 	a->flags = (write ? 0 : ENF_ASK_READ_ONLY) | (exclusive ? ENF_ASK_EXCLUSIVE : 0) | (covered ? ENF_ASK_LEASED : 0);
 	a->flags |= refused_before() ? ENF_ASK_REFUSED_BEFORE : 0;
+	/* Task work runs after a call that has nothing to do with it.  The daemon must know that no restart follows.
+	 * A thread of io_uring keeps the number of the call that has started it, for the record. */
+	if (!call_registers() && a->syscall_nr != NR_IO_URING_SETUP && a->syscall_nr != NR_IO_URING_ENTER)
+		a->syscall_nr = -1;
 	answer = put_ask(a);
 	error = errno_of(a, answer, silence);
 	if (answer == ANSWERED && !error && a->reply.flags & ENF_REPLY_NO_USE) {

@@ -190,6 +190,8 @@ struct bpf_link { __u32 id; };
 #define NR_WRITE 1
 #define NR_IOCTL 16 /* arch/x86/entry/syscalls/syscall_64.tbl */
 #define NR_MOUNT 165
+#define NR_IO_URING_SETUP 425
+#define NR_IO_URING_ENTER 426
 #define NR_MOUNT_COMPAT 21 /* arch/x86/entry/syscalls/syscall_32.tbl */
 #define NR_IOCTL_COMPAT 54
 #define NR_FSCONFIG 431

@@ -19,6 +19,7 @@ from typing import Protocol
 from enforcer.daemon import probe
 from enforcer.daemon.reporting._earlier_runs import used_numbers
 from enforcer.kernel import abi, program
+from enforcer.kernel._interrupts import must_wait
 from enforcer.kernel.events import EventStream, KernelEvent
 from enforcer.kernel.program import Attached
 from enforcer.kernel.protection import Protection, gap, mount_of, parts_of, parts_without_unique_ids
@@ -160,11 +161,11 @@ async def in_force(pins: Path | None, run_dir: Path, *, protect: bool) -> AsyncI
         stack.callback(_let_go, attached)
         if pins is not None:  # an umount that propagates, or one of /sys, passes no hook and would take all pins along
             stack.callback(os.close, os.open(pins, os.O_PATH | os.O_CLOEXEC))
-        upcall = UpcallServer(run_dir / abi.UPCALL)
+        tables = Tables(attached.maps)
+        upcall = UpcallServer(run_dir / abi.UPCALL, partial(must_wait, tables.asks))
         stack.callback(upcall.close)
         events = EventStream(attached.maps["events"])
         stack.callback(events.close)
-        tables = Tables(attached.maps)
         tables.introduce(abi.DAEMON, os.getpid())
         nobody = partial(tables.configure, anchor_pid=0, anchor_ino=0, anchor_dev=0)
         nobody()  # the number of a mount that has ended may soon be another filesystem's

@@ -4,7 +4,8 @@
 Reading the attribute ``user.enforcer.ask`` of that file is the question of a gate that sleeps in the kernel; the
 value given back is its verdict. Requests are answered in any order, so one slow store holds up nobody else. On
 INTERRUPT the request is answered with EINTR at once, because the caller has a signal to handle; what was asked is
-kept by :mod:`enforcer.workflow.requests.pending`, and a restarted syscall joins it.
+kept by :mod:`enforcer.workflow.requests.pending`, and a restarted syscall joins it. A call that
+would not be restarted goes on waiting (``_interrupts.py``).
 
 ``user.enforcer.probe`` is for the keeper: it is answered by the same loop, so an answer proves progress.
 
@@ -37,6 +38,7 @@ from enforcer.model.clock import boot_ns
 
 START_NS = 10_000_000_000
 _LOOK_NS = 20_000_000
+_KILLED_POLL_S = 0.1  # FUSE sends one INTERRUPT for a request, so nothing tells of a later signal
 _MNT_FORCE, _MNT_DETACH, _MS_NOSUID, _MS_NODEV = 1, 2, 2, 4
 log = logging.getLogger(__name__)
 
@@ -44,10 +46,12 @@ log = logging.getLogger(__name__)
 class UpcallServer:
     """Serves the upcall mount in the directory ``where``, from :meth:`start` to :meth:`close`."""
 
-    def __init__(self, where: Path) -> None:
+    def __init__(self, where: Path, must_wait: Callable[[int], bool] = lambda _tid: False) -> None:
+        """``must_wait(tid)`` tells whether an interrupted caller is to go on waiting."""
+        self._must_wait = must_wait
         self._where, self._mount = where, where / SERVED
         self._image = anchor.image()
-        self._waiting: set[int] = set()
+        self._waiting: dict[int, int] = {}  # the thread of each request
         self._fd = -1
         self.connection = 0  # /sys/fs/fuse/connections/N
         self.anchor_pid = 0
@@ -131,7 +135,7 @@ class UpcallServer:
     def verdict(self, unique: int, value: bytes) -> None:
         """Answer a waiting request; one that is gone meanwhile (killed, aborted) is ignored."""
         if unique in self._waiting:
-            self._waiting.discard(unique)
+            del self._waiting[unique]
             self._write(fuse.answer(unique, value))
 
     def waiting(self) -> int:
@@ -184,11 +188,7 @@ class UpcallServer:
             case Opcode.GETXATTR:
                 self._getxattr(request)
             case Opcode.INTERRUPT:
-                target = fuse.interrupted_unique(request)
-                if target in self._waiting:
-                    self._waiting.discard(target)
-                    self._write(fuse.answer(target, error=errno.EINTR))
-                    self._interrupted(target)
+                self._interrupt(fuse.interrupted_unique(request))
             case Opcode.INIT:
                 self._write(fuse.answer(unique, fuse.init(request)))
             case Opcode.LOOKUP:
@@ -209,6 +209,16 @@ class UpcallServer:
             case opcode if opcode not in fuse.SILENT:
                 self._write(fuse.answer(unique, error=errno.ENOSYS))
 
+    def _interrupt(self, unique: int) -> None:
+        if unique not in self._waiting or self._fd < 0:
+            return
+        if self._must_wait(self._waiting[unique]):
+            asyncio.get_running_loop().call_later(_KILLED_POLL_S, self._interrupt, unique)
+            return
+        del self._waiting[unique]
+        self._write(fuse.answer(unique, error=errno.EINTR))
+        self._interrupted(unique)
+
     def _getxattr(self, request: fuse.Request) -> None:
         name, room = fuse.xattr(request)
         if request.node != fuse.FILE_NODE or name not in (ASK, PROBE):
@@ -220,7 +230,7 @@ class UpcallServer:
         elif not room:
             self._write(fuse.answer(request.unique, error=errno.ENODATA))  # only the programs ask, and they bring room
         else:
-            self._waiting.add(request.unique)
+            self._waiting[request.unique] = request.tid
             try:
                 self._asked(request.tid, request.unique)
             except Exception:

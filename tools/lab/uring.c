@@ -8,6 +8,7 @@
  *   call     the caller, inside io_uring_enter(2)
  *   worker   a worker thread of io_uring
  *   poller   the kernel thread that polls the queue
+ *   linked   the caller, inside io_uring_enter(2), after a timer that the request is linked to
  *   between  the caller, on its way back from open(2) of a fifo, because a timer has run out meanwhile
  *
  * Prints "ok" or the errno. Exit: 0 it was allowed, 1 it was refused with EBUSY, 2 it could not be tried, 3 it failed
@@ -75,8 +76,10 @@ static void submit(int ring, unsigned int count, unsigned int wait)
 	__atomic_store_n((unsigned int *)(queue + params.sq_off.tail), count, __ATOMIC_RELEASE);
 	if (params.flags & IORING_SETUP_SQPOLL)
 		flags |= IORING_ENTER_SQ_WAKEUP;
-	if (syscall(SYS_io_uring_enter, ring, count, wait, flags, NULL, 0) < 0)
+	if (syscall(SYS_io_uring_enter, ring, count, wait, flags, NULL, 0) < 0 && errno != EINTR)
 		fail("io_uring_enter");
+	while (*(volatile unsigned int *)(done + params.cq_off.tail) < wait) /* a stop ends the wait early */
+		syscall(SYS_io_uring_enter, ring, 0, wait, IORING_ENTER_GETEVENTS, NULL, 0);
 }
 
 /* The result of our request, or INT_MIN if it has not ended yet. */
@@ -98,11 +101,9 @@ static void *open_other_end(void *unused)
 	return open(fifo, O_WRONLY) < 0 ? unused : NULL;
 }
 
-/* The request follows a timer, which runs out while this thread waits in open(2). */
-static void run_between_calls(int ring)
+static void put_timer_first(void)
 {
-	struct __kernel_timespec second = { .tv_sec = 1 };
-	pthread_t other;
+	static struct __kernel_timespec second = { .tv_sec = 1 };
 
 	requests[1] = requests[0];
 	memset(requests, 0, sizeof(*requests));
@@ -110,6 +111,14 @@ static void run_between_calls(int ring)
 	requests[0].flags = IOSQE_IO_HARDLINK;
 	requests[0].addr = (uintptr_t)&second;
 	requests[0].len = 1;
+}
+
+/* The request follows a timer, which runs out while this thread waits in open(2). */
+static void run_between_calls(int ring)
+{
+	pthread_t other;
+
+	put_timer_first();
 	snprintf(fifo, sizeof(fifo), "/run/uring-%d", getpid());
 	if (mkfifo(fifo, 0600))
 		fail("mkfifo");
@@ -127,7 +136,7 @@ int main(int argc, char **argv)
 	int ring, error;
 
 	if (argc < 4 || (strcmp(argv[1], "open") && (strcmp(argv[1], "write") || argc < 5))) {
-		fprintf(stderr, "usage: uring open HOW DEV | uring write HOW FILE TEXT; HOW: call worker poller between\n");
+		fprintf(stderr, "usage: uring open HOW DEV | uring write HOW FILE TEXT; HOW: call worker poller linked between\n");
 		return 2;
 	}
 	ring = new_ring(strcmp(how, "poller") ? 0 : IORING_SETUP_SQPOLL);
@@ -148,10 +157,14 @@ int main(int argc, char **argv)
 		requests[0].len = strlen(argv[4]);
 		requests[0].off = -1; /* the file's own position */
 	}
-	if (strcmp(how, "between"))
-		submit(ring, 1, 1);
-	else
+	if (!strcmp(how, "between")) {
 		run_between_calls(ring);
+	} else if (!strcmp(how, "linked")) {
+		put_timer_first();
+		submit(ring, 2, 2);
+	} else {
+		submit(ring, 1, 1);
+	}
 	error = result() < 0 ? -result() : 0;
 	if (!error)
 		puts("ok");

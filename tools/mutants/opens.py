@@ -54,6 +54,22 @@ MUTANTS = (
         "tests/vm/gate/test_signals.py::test_a_completion_of_the_callers_io_uring_does_not_end_its_open",
     ),
     Mutant(
+        "io-uring-open-interrupted",
+        "An open through io_uring waits for its verdict, although the ring's own work interrupts it.",
+        "bpf/gate.h",
+        "a->syscall_nr = -1;",
+        ";",
+        f"{OPENS}::test_an_open_through_io_uring_waits_for_its_verdict",
+    ),
+    Mutant(
+        "io-uring-open-not-killable",
+        "A fatal signal ends an open through io_uring that waits.",
+        "enforcer/kernel/_interrupts.py",
+        " and not _killed(tid)",
+        "",
+        f"{OPENS}::test_an_open_through_io_uring_is_ended_by_a_fatal_signal",
+    ),
+    Mutant(
         "workers-unjudged",
         "An open by the kernel is judged in whichever task it happens.",
         "bpf/guard.h",

@@ -181,8 +181,8 @@ WAITING_MUTANTS = (
         "interrupt-ignored",
         "A mount that waits ends within a second of a signal.",
         "enforcer/kernel/upcall.py",
-        "                if target in self._waiting:\n",
-        "                if False:\n",
+        "self._interrupt(fuse.interrupted_unique(request))",
+        "pass",
         f"{WAITING}::test_a_waiting_mount_ends_within_a_second_of_a_signal",
     ),
     Mutant(

@@ -38,6 +38,7 @@ SYSCALLS = {
     1: "write",
     425: "io_uring_setup",
     426: "io_uring_enter",
+    427: "io_uring_register",
     85: "creat",
     304: "open_by_handle_at",
 }
@@ -45,7 +46,7 @@ _UNIT = re.compile(r"([^/]+\.(?:service|scope|socket|mount|slice))(?:/|$)")
 
 
 def syscall_name(number: int) -> str:
-    """Name of an x86-64 system call that can lead to a gate, or its number; empty for none (a kernel thread)."""
+    """Name of an x86-64 system call that can lead to a gate, or its number; empty if the task is in none."""
     return SYSCALLS.get(number, f"syscall {number}" if number >= 0 else "")
 
 

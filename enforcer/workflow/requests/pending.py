@@ -3,7 +3,8 @@
 
 A signal takes the caller out of the gate at once, but its request stays. If the caller comes back with the same system
 call (a handler with SA_RESTART, a stop and continue, the freezer), it joins its request, or gets the verdict that was
-reached meanwhile. If it does not come back, the request is dropped and recorded as such.
+reached meanwhile. If it does not come back, the request is dropped and recorded as such. An open through io_uring is
+never restarted, so it leaves only if it is killed (``kernel/_interrupts.py``).
 """
 
 from __future__ import annotations

@@ -16,6 +16,7 @@ from tools.lab.story import Story
 from tools.lab.vm import Node
 
 HOW = ("call", "worker", "poller", "between")  # who carries out a request to io_uring: tools/lab/uring.c
+TASK_WORK = ("linked", "between")  # the ring's own work interrupts these
 TARGETS = "/sys/kernel/config/target"
 STORE = f"{TARGETS}/core/iblock_0/lab"
 FILE_STORE = f"{TARGETS}/core/fileio_0/lab"
@@ -157,20 +158,45 @@ def test_a_32_bit_program_loads_a_table_only_under_a_lease_that_is_live(
     cluster.wait_free(two, dev)
 
 
-@pytest.mark.parametrize("how", HOW)
+@pytest.mark.parametrize("how", [*HOW, "linked"])
 def test_a_free_device_is_opened_through_io_uring_at_the_first_try(
     uring: None, story: Story, two: Node, cluster: Cluster, how: str
 ) -> None:
     dev, before = two.device(cluster.xfs), cluster.now_ns(two)
-    command = f"/run/uring open {how} {dev}"
-    if how == "between":  # the ring's own work may end the wait for the verdict; EINTR says to try again
-        command += f" || {{ [ $? = 3 ] && {command}; }}"
-    story.works(two, command)
-    # the second try needs no verdict if the lease came in time for the first
-    mended = {"permit", "EINTR"} if how == "between" else {"permit"}
-    records = cluster.new_records(two, before)
-    assert records and {record["errno"]["name"] or record["effect"] for record in records} <= mended, records
+    story.works(two, f"/run/uring open {how} {dev}")
+    assert cluster.only_record(two, before)["effect"] == "permit"
     cluster.wait_free(two, dev)
+
+
+@pytest.mark.parametrize("how", TASK_WORK)
+def test_an_open_through_io_uring_waits_for_its_verdict(
+    uring: None, held: str, two: Node, cluster: Cluster, how: str
+) -> None:
+    before = cluster.now_ns(two)
+    outcome = two.run(f"/run/uring open {how} {held}", 60)
+    assert outcome.rc == 1, outcome.out
+    record = cluster.only_record(two, before)
+    assert record["source"] == "store" and "node-1" in record["reason"], record
+
+
+@pytest.mark.parametrize("how", ["worker", "poller"])
+def test_an_open_through_io_uring_outlasts_a_stop(uring: None, held: str, two: Node, how: str) -> None:
+    waiting = two.spawn(f"exec /run/uring open {how} {held}")
+    assert waiting.runs_after(2)
+    two.run(f"kill -STOP {waiting.pid}; sleep 1; kill -CONT {waiting.pid}")
+    assert waiting.wait(30) == 1, waiting.output()
+
+
+@pytest.mark.parametrize(("how", "name"), [("between", "TERM"), ("linked", "ABRT")])
+def test_an_open_through_io_uring_is_ended_by_a_fatal_signal(
+    uring: None, held: str, two: Node, cluster: Cluster, how: str, name: str
+) -> None:
+    before = cluster.now_ns(two)
+    waiting = two.spawn(f"exec /run/uring open {how} {held}")
+    assert waiting.runs_after(3)
+    two.run(f"kill -{name} {waiting.pid}")
+    waiting.wait(20)
+    assert cluster.only_record(two, before, timeout_s=20)["source"] == "caller-gone"
 
 
 @pytest.mark.parametrize("major", [7, 9], ids=["loop", "md"])
