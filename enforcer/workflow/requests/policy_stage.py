@@ -152,5 +152,7 @@ class PolicyStage:
         known = self._devices.known.get(intent.device.dev) if intent.device else None
         if known is None:
             return decision
-        guarding = known.guarding if known.guarding.guarded or known.device.system else of_map or known.guarding
+        # A device without a disk has no lease to take, such as the error map on which LVM puts a lost leg.
+        by_itself = known.guarding.guarded or known.device.system or not known.device.resources
+        guarding = known.guarding if by_itself else of_map or known.guarding
         return under_guard(decision, guarding, facts.unresolved or known.device.problem)

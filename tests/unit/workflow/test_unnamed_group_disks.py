@@ -13,7 +13,7 @@ from lab_volumes import GROUP, Shared, X, linear, resource, volume
 from enforcer.health.own import of_status
 from enforcer.kernel.abi import GuardState
 from enforcer.model.intent import Effect
-from enforcer.model.resource import DevNum
+from enforcer.model.resource import Device, DevNum
 from enforcer.policy.rules import Match, RuleMode
 from enforcer.storage.dmtable import DmTable, DmTarget
 from enforcer.workflow.volumes._unguarded_disks import UnguardedDisks
@@ -60,6 +60,32 @@ def test_a_volume_of_a_whole_group_leases_its_disk_if_it_is_in_use(vg, used):
     vg.node.count(X, uses=int(used))
     assert run(vg.load(X, 100, 10)).effect is Effect.PERMIT
     assert set(vg.node.store.ours()) == ({B} if used else set())
+
+
+@pytest.mark.parametrize("whole", [(), ("vg",)])
+@pytest.mark.parametrize("count", [1, 2])
+def test_a_volume_in_use_may_move_onto_maps_without_a_disk(vg, whole, count):
+    """LVM puts a lost leg on an error map to repair its mirror."""
+    vg.court.whole_groups = whole
+    vg.node.count(X, uses=1)
+    empty = [Device(DevNum(253, 7 + n), f"dm-{7 + n}", (), ()) for n in range(count)]
+    for each in empty:
+        vg.node.add(each)
+    targets = (DmTarget(10 * n, 10, "linear", f"{each.dev} 0".encode()) for n, each in enumerate(empty))
+    vg.court.table = DmTable("vg-x", f"LVM-{GROUP}{'x' * 32}", X, tuple(targets))
+    assert vg.court.judge(TABLE)[1].effect is Effect.PERMIT and not vg.node.store.calls
+
+
+@pytest.mark.parametrize("empty_first", [False, True])
+def test_a_map_without_a_disk_spares_no_disk_beside_it_the_lease(vg, empty_first):
+    vg.court.whole_groups = ("vg",)
+    vg.node.count(X, uses=1)
+    empty = Device(DevNum(253, 7), "dm-7", (), ())
+    vg.node.add(empty)
+    lower = [empty.dev, SECOND] if empty_first else [SECOND, empty.dev]
+    targets = (DmTarget(10 * n, 10, "linear", f"{dev} 100".encode()) for n, dev in enumerate(lower))
+    vg.court.table = DmTable("vg-x", f"LVM-{GROUP}{'x' * 32}", X, tuple(targets))
+    assert vg.court.judge(TABLE)[1].effect is Effect.PERMIT and set(vg.node.store.ours()) == {B}
 
 
 @pytest.mark.parametrize("active", [False, True])
