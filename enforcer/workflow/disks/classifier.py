@@ -183,7 +183,7 @@ class Classifier:
 
     def expect(self, request: int, coming: Device) -> None:
         """A map may get a table that makes it so. Until :meth:`arrived`, it needs the leases for both."""
-        self._coming.setdefault(coming.dev, {})[request] = self._attached(coming)
+        self._coming.setdefault(coming.dev, {})[request] = coming
         self.judge_anew(coming.dev)
 
     def stays_unguarded(self, coming: Device) -> bool:
@@ -191,17 +191,8 @@ class Classifier:
         known = self._catalogue.known.get(coming.dev)
         if known is None or known.guarding.guarded:
             return False
-        device = widened(known.device, [self._attached(coming)])
+        device = widened(known.device, [coming])
         return not guards(self._policy.now, device, self._other_nodes.facts(device, device.problem)).guarded
-
-    def _attached(self, coming: Device) -> Device:
-        """A coming map with the transports of all its disks. It was described by the first one alone."""
-        luns = {resource.lun for resource in coming.resources}
-        if len(luns) < 2:
-            return coming
-        there = (device for lun in luns for device in self._catalogue.beside_volumes(lun))
-        disks = (device.all_transports for device in there if device.start is not None)
-        return replace(coming, transports=coming.all_transports.union(*disks))
 
     def can_wait(self, coming: Device) -> bool:
         """True if a new device is guarded without an entry as it would be with one: nothing passes without asking."""

@@ -7,11 +7,12 @@ message and the mode.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 
 from enforcer.kernel import abi
 from enforcer.model.intent import Intent, Judged, Source, Verdict
-from enforcer.model.resource import Device
+from enforcer.model.resource import Device, DevNum
 from enforcer.policy.engine import (
     MULTIPATH_TARGET,
     Decision,
@@ -127,7 +128,7 @@ class PolicyStage:
         return replace(decision, beside_writer=beside)
 
     def _guarding_of_map(self, request: Request) -> Guarding | None:
-        """Tell how the map of a table is guarded, if something can write through that table without asking again.
+        """Tell how a rule guards the map of a table, if something can write through that table without asking again.
 
         A rule such as ``vg:data`` names the map and not its disks, and pvmove takes a volume in use to another disk.
         """
@@ -137,12 +138,23 @@ class PolicyStage:
         known = self._devices.known.get(named.dev)
         if known is not None and known.device.system:
             return None
+        # A map without a disk has no guard of its own, and a guarded one has come to lie on it without a lease.
+        if known is not None and not known.device.resources:
+            above = self._guarding_in_use(each.dev for each in self._devices.above(named.dev))
+            if above is not None:
+                return above
         if load is None:
-            return known.guarding if known is not None and self._devices.uses.in_use(named.dev) else None
+            return self._guarding_in_use([named.dev])
         if load.passive and (known is None or not known.device.below):
             return None  # its first table: whoever opens it is judged
         coming = load.as_rules_see_it(named)
         return guards(self._policy.now, coming, self._devices.facts(coming, coming.problem))
+
+    def _guarding_in_use(self, maps: Iterable[DevNum]) -> Guarding | None:
+        """Find the strictest guard that a rule has put on those in use. A default judges each disk by itself."""
+        known, uses = self._devices.known, self._devices.uses
+        used = (known[dev].guarding for dev in maps if dev in known and uses.in_use(dev))
+        return min((each for each in used if each.guarded and each.rule), key=lambda each: each.audit, default=None)
 
     def _decide(self, policy: Policy, intent: Intent, facts: Facts, found: Found, of_map: Guarding | None) -> Decision:
         decision = decide(policy, intent, facts)

@@ -56,6 +56,7 @@ class Load:
             resources=tuple(sorted(extents)),
             aliases=(*map(str, sorted(extents)), f"vg:{group}", f"lv:{group}/{volume}"),
             start=None,
+            transports=frozenset().union(*(device.all_transports for device in below)),
             extents=tuple(sorted(extents.items())),
         )
         disks = tuple(device.dev for device in below if device.start is not None)

@@ -13,13 +13,16 @@ from lab_volumes import GROUP, Shared, X, linear, resource, volume
 from enforcer.health.own import of_status
 from enforcer.kernel.abi import GuardState
 from enforcer.model.intent import Effect
-from enforcer.model.resource import Device, DevNum
+from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.policy.rules import Match, RuleMode
 from enforcer.storage.dmtable import DmTable, DmTarget
 from enforcer.workflow.volumes._unguarded_disks import UnguardedDisks
 from enforcer.workflow.volumes.old_maps import OldMaps
 
 BY_GROUP = replace(SAN, id="group", match=Match(device=("vg:vg",)))
+EMPTY = Device(DevNum(253, 7), "dm-7", (), ())
+SHARED = disk(SECOND, "sdb", B, start=0, size_bytes=1 << 24, attached_by="iscsi")
+LOCAL = disk(DevNum(8, 64), "sde", ResourceId("local-1"), start=0, size_bytes=1 << 24)
 
 
 @pytest.fixture
@@ -62,30 +65,48 @@ def test_a_volume_of_a_whole_group_leases_its_disk_if_it_is_in_use(vg, used):
     assert set(vg.node.store.ours()) == ({B} if used else set())
 
 
-@pytest.mark.parametrize("whole", [(), ("vg",)])
-@pytest.mark.parametrize("count", [1, 2])
-def test_a_volume_in_use_may_move_onto_maps_without_a_disk(vg, whole, count):
-    """LVM puts a lost leg on an error map to repair its mirror."""
-    vg.court.whole_groups = whole
-    vg.node.count(X, uses=1)
-    empty = [Device(DevNum(253, 7 + n), f"dm-{7 + n}", (), ()) for n in range(count)]
-    for each in empty:
+def reload(vg, *lower, of=("vg-x", f"LVM-{GROUP}{'x' * 32}", X)):
+    """Judge a table with one linear target on each lower device."""
+    for each in lower:
         vg.node.add(each)
-    targets = (DmTarget(10 * n, 10, "linear", f"{each.dev} 0".encode()) for n, each in enumerate(empty))
-    vg.court.table = DmTable("vg-x", f"LVM-{GROUP}{'x' * 32}", X, tuple(targets))
-    assert vg.court.judge(TABLE)[1].effect is Effect.PERMIT and not vg.node.store.calls
+    targets = (DmTarget(10 * n, 10, "linear", f"{each.dev} 100".encode()) for n, each in enumerate(lower))
+    vg.court.table = DmTable(*of, tuple(targets))
+    return vg.court.judge(TABLE)[1]
 
 
-@pytest.mark.parametrize("empty_first", [False, True])
-def test_a_map_without_a_disk_spares_no_disk_beside_it_the_lease(vg, empty_first):
-    vg.court.whole_groups = ("vg",)
+@pytest.mark.parametrize("count", [1, 2])
+def test_a_volume_in_use_may_move_onto_maps_without_a_disk(vg, count):
+    """LVM puts a lost leg on an error map to repair its mirror."""
     vg.node.count(X, uses=1)
-    empty = Device(DevNum(253, 7), "dm-7", (), ())
-    vg.node.add(empty)
-    lower = [empty.dev, SECOND] if empty_first else [SECOND, empty.dev]
-    targets = (DmTarget(10 * n, 10, "linear", f"{dev} 100".encode()) for n, dev in enumerate(lower))
-    vg.court.table = DmTable("vg-x", f"LVM-{GROUP}{'x' * 32}", X, tuple(targets))
-    assert vg.court.judge(TABLE)[1].effect is Effect.PERMIT and set(vg.node.store.ours()) == {B}
+    empty = [EMPTY, replace(EMPTY, dev=DevNum(253, 8), name="dm-8")][:count]
+    assert reload(vg, *empty).effect is Effect.PERMIT and not vg.node.store.calls
+
+
+@pytest.mark.parametrize("used", [False, True])
+def test_a_map_without_a_disk_gets_one_only_under_a_lease_while_a_guarded_volume_writes_through_it(vg, used):
+    vg.node.add(EMPTY)
+    vg.node.add(replace(volume(X, 100, 10), below=(EMPTY.dev,)))
+    vg.node.count(X, uses=int(used))
+    vg.node.store.hold(B)
+    assert refuses(reload(vg, SHARED, of=("filler", "", EMPTY.dev))) is used
+
+
+@pytest.mark.parametrize("whole", [(), ("vg",)])
+@pytest.mark.parametrize("lower", [(SHARED, EMPTY), (EMPTY, SHARED), (SHARED, LOCAL), (LOCAL, SHARED)])
+def test_a_rule_for_a_transport_finds_its_disk_in_any_place_of_the_table(vg, whole, lower):
+    vg.court.whole_groups = whole
+    vg.node.add(replace(volume(X, 100, 10), attached_by="iscsi"))
+    vg.court.rules(replace(BY_GROUP, match=Match(device=("vg:vg",), transport=("iscsi",))))
+    vg.node.count(X, uses=1)
+    vg.node.store.hold(B)
+    assert refuses(reload(vg, *lower))
+
+
+def test_a_local_map_that_has_lost_its_disk_gets_another_without_the_store(vg):
+    lost = Device(DevNum(253, 20), "dm-20", (), (), problem="sdx went away", lacks_disk=True, lun_unknown=True)
+    vg.node.add(lost)
+    vg.node.count(lost.dev, uses=1)
+    assert reload(vg, LOCAL, of=("scratch", "", lost.dev)).effect is Effect.PERMIT and not vg.node.store.calls
 
 
 @pytest.mark.parametrize("active", [False, True])
