@@ -128,7 +128,7 @@ class PolicyStage:
         return replace(decision, beside_writer=beside)
 
     def _guarding_of_map(self, request: Request) -> Guarding | None:
-        """Tell how a rule guards the map of a table, if something can write through that table without asking again.
+        """Tell how the map of a table is guarded, if something can write through that table without asking again.
 
         A rule such as ``vg:data`` names the map and not its disks, and pvmove takes a volume in use to another disk.
         """
@@ -151,10 +151,11 @@ class PolicyStage:
         return guards(self._policy.now, coming, self._devices.facts(coming, coming.problem))
 
     def _guarding_in_use(self, maps: Iterable[DevNum]) -> Guarding | None:
-        """Find the strictest guard that a rule has put on those in use. A default judges each disk by itself."""
+        """Find the strictest guard of those in use. One that only says that a map is unknown means no other disk."""
         known, uses = self._devices.known, self._devices.uses
         used = (known[dev].guarding for dev in maps if dev in known and uses.in_use(dev))
-        return min((each for each in used if each.guarded and each.rule), key=lambda each: each.audit, default=None)
+        guarded = (each for each in used if each.guarded and each.default != "unknown")
+        return min(guarded, key=lambda each: each.audit, default=None)
 
     def _decide(self, policy: Policy, intent: Intent, facts: Facts, found: Found, of_map: Guarding | None) -> Decision:
         decision = decide(policy, intent, facts)

@@ -13,7 +13,7 @@ from lab_volumes import GROUP, Shared, X, linear, resource, volume
 from enforcer.health.own import of_status
 from enforcer.kernel.abi import GuardState
 from enforcer.model.intent import Effect
-from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.policy.rules import Match, RuleMode
 from enforcer.storage.dmtable import DmTable, DmTarget
 from enforcer.workflow.volumes._unguarded_disks import UnguardedDisks
@@ -100,6 +100,15 @@ def test_a_rule_for_a_transport_finds_its_disk_in_any_place_of_the_table(vg, who
     vg.node.count(X, uses=1)
     vg.node.store.hold(B)
     assert refuses(reload(vg, *lower))
+
+
+def test_a_stricter_default_on_a_volume_does_not_spare_its_new_disk_the_lease(vg):
+    vg.court.whole_groups = ("vg",)
+    vg.court.rules(replace(BY_GROUP, on=frozenset({UseKind.MOUNT})))
+    run(vg.node.devices.classifier.set_seen_by({B.lun: frozenset({"node-2"})}))
+    vg.node.count(X, uses=1)
+    vg.node.store.hold(*LOCAL.resources)
+    assert reload(vg, LOCAL).blocking
 
 
 def test_a_local_map_that_has_lost_its_disk_gets_another_without_the_store(vg):
