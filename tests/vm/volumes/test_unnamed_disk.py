@@ -28,6 +28,12 @@ def reported(cluster, node):
     return [each["subject"] for each in cluster.ask(node, "status")["findings"] if "group-disk" in each["code"]]
 
 
+def both_report(cluster):
+    """Wait for the finding, which comes from each daemon's regular look at its maps."""
+    for node in cluster.nodes:
+        pace.until(15, lambda node=node: reported(cluster, node) == [NEW], f"{node.name} does not report the disk")
+
+
 def assert_leased_ahead(vg, cluster, node, command):
     """Check that each table of the command had its lease. A round of the daemon would take that seconds later."""
     since_ns = cluster.now_ns(node)
@@ -45,15 +51,14 @@ def test_a_mounted_volume_is_never_without_its_lease_and_the_disk_is_reported(gr
     vg = grown
     assert not reported(cluster, one)
     vg.works(one, "vgextend -q vg $B")
-    for node in cluster.nodes:
-        pace.until(15, lambda node=node: reported(cluster, node) == [NEW], f"{node.name} does not report the disk")
+    both_report(cluster)
     assert_leased_ahead(vg, cluster, one, "pvmove -i1 -n x $A $B")
     assert "older than its group" in vg.refused(two, MOUNT)
     vg.works(one, "vgreduce -q vg $A")
     assert_leased_ahead(vg, cluster, one, "lvextend -qL +4M vg/x")
     vg.works(two, "pvscan -q --cache && lvchange --refresh vg/x")
     assert "node-1" in vg.refused(two, MOUNT)
-    assert reported(cluster, one) == reported(cluster, two) == [NEW]
+    both_report(cluster)  # until the refresh, node-2's map lay on a disk that had left the group
 
     vg.works(one, "umount /run/m")
     vg.works(two, MOUNT)
