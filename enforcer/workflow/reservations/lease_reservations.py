@@ -162,17 +162,24 @@ class Reservations:
             member = self.member(lun)
             if in_use:
                 self._troubled(lun, IN_USE)
-            elif member.in_use() and member.role is not Role.WRITER:
-                self._beside[lun] = self._spared(lun)
-                if not self._beside[lun]:  # that use may have had its lease first
-                    self._troubled(lun, self.trouble.get(lun) or IN_USE, passes=lun in self._passing)
-            else:
+            elif not self._note_unreserved_use(member):
                 try:
                     if refusal := await self._try(member, [r for r in wanted if r.lun == lun]):
                         return Denied(Standing.UNKNOWN, refusal, remedy=shows(lun))
                 except EnforcerError as error:
                     return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
+                self._note_unreserved_use(member)  # the use of an earlier permit may have begun meanwhile
         return None
+
+    def _note_unreserved_use(self, member: Membership) -> bool:
+        """Tell whether the LUN is used here without a reservation. Then no further lease promises one."""
+        if not member.in_use() or member.role is Role.WRITER:
+            return False
+        lun = member.lun
+        self._beside[lun] = self._spared(lun)
+        if not self._beside[lun]:  # that use may have had its lease first
+            self._troubled(lun, self.trouble.get(lun) or IN_USE, passes=lun in self._passing)
+        return True
 
     async def take(
         self, leases: Iterable[Lease], *, counted: int = 0, lowered: Callable[[str], None] = lambda _: None

@@ -179,6 +179,22 @@ async def test_no_path_is_registered_while_something_could_write_by_it(world: Wo
     assert await node.reservations.take(node.leases.values(), counted=1) is None, "it is the asker's own file"
 
 
+@everywhere
+@story
+async def test_a_use_that_begins_while_the_lun_is_tried_refuses_no_other(world: World, by: str, monkeypatch) -> None:
+    node = world.node("node-1", by)
+    against = node.reservations.fitness.against
+
+    async def used_meanwhile(*arguments, **options):
+        trouble = await against(*arguments, **options)
+        node.uses[node.top] = 1
+        return trouble
+
+    monkeypatch.setattr(node.reservations.fitness, "against", used_meanwhile)
+    assert await node.mount() == "" and world.holders() == {"node-1": "none"}
+    assert IN_USE in node.noticed("unreserved")[0] and not world.array.keys
+
+
 @pytest.mark.parametrize("by", ["disk", "map"])
 @story
 async def test_after_an_abort_without_an_answer_a_reset_ends_the_old_writes(world: World, by: str) -> None:
