@@ -45,6 +45,10 @@ def _is_path_probe(request: Request) -> bool:
     return probes and request.caller.exe.endswith("/multipath")
 
 
+def _strictest_guard(found: Iterable[Guarding | None]) -> Guarding | None:
+    return min((each for each in found if each and each.guarded), key=lambda each: each.audit, default=None)
+
+
 def _can_be_leased(device: Device, facts: Facts) -> bool:
     return bool(device.resources) and not (device.problem or device.unidentified or facts.unresolved)
 
@@ -139,23 +143,20 @@ class PolicyStage:
         if known is not None and known.device.system:
             return None
         # A map without a disk has no guard of its own, and a guarded one has come to lie on it without a lease.
-        if known is not None and not known.device.resources:
-            above = self._guarding_in_use(each.dev for each in self._devices.above(named.dev))
-            if above is not None:
-                return above
+        diskless = known is not None and not known.device.resources
+        above = self._guarding_in_use(each.dev for each in self._devices.above(named.dev)) if diskless else None
         if load is None:
-            return self._guarding_in_use([named.dev])
-        if load.passive and (known is None or not known.device.below):
+            return _strictest_guard([above, self._guarding_in_use([named.dev])])
+        if above is None and load.passive and (known is None or not known.device.below):
             return None  # its first table: whoever opens it is judged
         coming = load.as_rules_see_it(named)
-        return guards(self._policy.now, coming, self._devices.facts(coming, coming.problem))
+        return _strictest_guard([above, guards(self._policy.now, coming, self._devices.facts(coming, coming.problem))])
 
     def _guarding_in_use(self, maps: Iterable[DevNum]) -> Guarding | None:
         """Find the strictest guard of those in use. One that only says that a map is unknown means no other disk."""
         known, uses = self._devices.known, self._devices.uses
         used = (known[dev].guarding for dev in maps if dev in known and uses.in_use(dev))
-        guarded = (each for each in used if each.guarded and each.default != "unknown")
-        return min(guarded, key=lambda each: each.audit, default=None)
+        return _strictest_guard(each for each in used if each.default != "unknown")
 
     def _decide(self, policy: Policy, intent: Intent, facts: Facts, found: Found, of_map: Guarding | None) -> Decision:
         decision = decide(policy, intent, facts)

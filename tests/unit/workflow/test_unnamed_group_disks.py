@@ -91,6 +91,19 @@ def test_a_map_without_a_disk_gets_one_only_under_a_lease_while_a_guarded_volume
     assert refuses(reload(vg, SHARED, of=("filler", "", EMPTY.dev))) is used
 
 
+@pytest.mark.parametrize("mode", [RuleMode.ENFORCE, RuleMode.AUDIT])
+def test_a_volume_without_a_disk_keeps_its_own_rule_below_an_audited_map(vg, mode):
+    above = disk(DevNum(253, 9), "dm-9", ResourceId("local-2"), below=(X,))
+    audited = replace(SAN, id="above", match=Match(device=("local-2",)), mode=RuleMode.AUDIT)
+    vg.court.rules(audited, replace(BY_GROUP, mode=mode))
+    vg.node.add(replace(volume(X, 100, 10), resources=(), extents=(), below=()))
+    vg.node.add(above)
+    vg.node.count(X, uses=1)
+    vg.node.count(above.dev, uses=1)
+    vg.node.store.hold(B)
+    assert reload(vg, SHARED).effect is (Effect.REFUSE if mode is RuleMode.ENFORCE else Effect.WOULD_REFUSE)
+
+
 @pytest.mark.parametrize("whole", [(), ("vg",)])
 @pytest.mark.parametrize("lower", [(SHARED, EMPTY), (EMPTY, SHARED), (SHARED, LOCAL), (LOCAL, SHARED)])
 def test_a_rule_for_a_transport_finds_its_disk_in_any_place_of_the_table(vg, whole, lower):
