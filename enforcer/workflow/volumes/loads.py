@@ -55,6 +55,7 @@ class Load:
             name=table.name,
             resources=tuple(sorted(extents)),
             aliases=(*map(str, sorted(extents)), f"vg:{group}", f"lv:{group}/{volume}"),
+            system="",  # the other volumes on a disk of the system need leases
             start=None,
             transports=frozenset().union(*(device.all_transports for device in below)),
             extents=tuple(sorted(extents.items())),

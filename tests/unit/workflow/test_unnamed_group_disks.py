@@ -104,6 +104,15 @@ def test_a_volume_without_a_disk_keeps_its_own_rule_below_an_audited_map(vg, mod
     assert reload(vg, SHARED).effect is (Effect.REFUSE if mode is RuleMode.ENFORCE else Effect.WOULD_REFUSE)
 
 
+@pytest.mark.parametrize("of_the_system", [False, True])
+@pytest.mark.parametrize("step", [1, -1])
+def test_only_a_volume_of_the_system_grows_from_the_system_s_disk_without_a_lease(vg, step, of_the_system):
+    vg.node.add(replace(volume(X, 100, 10), system="holds /" if of_the_system else ""))
+    vg.node.count(X, uses=1)
+    vg.node.store.hold(B)
+    assert refuses(reload(vg, *[replace(LOCAL, system="is below /"), SHARED][::step])) is not of_the_system
+
+
 @pytest.mark.parametrize("whole", [(), ("vg",)])
 @pytest.mark.parametrize("lower", [(SHARED, EMPTY), (EMPTY, SHARED), (SHARED, LOCAL), (LOCAL, SHARED)])
 def test_a_rule_for_a_transport_finds_its_disk_in_any_place_of_the_table(vg, whole, lower):
