@@ -24,7 +24,7 @@ from enforcer.policy.engine import (
     under_guard,
 )
 from enforcer.policy.loops import decide_loop
-from enforcer.policy.rules import Policy
+from enforcer.policy.rules import Policy, RuleMode
 from enforcer.policy.words import spelling
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
@@ -47,6 +47,11 @@ def _is_path_probe(request: Request) -> bool:
 
 def _strictest_guard(found: Iterable[Guarding | None]) -> Guarding | None:
     return min((each for each in found if each and each.guarded), key=lambda each: each.audit, default=None)
+
+
+def _outranks(of_map: Guarding, of_disk: Guarding) -> bool:
+    """True if a disk takes the guard of its map. A default does not enforce on a disk that is audited."""
+    return not of_disk.guarded or (of_disk.audit and not of_map.audit and bool(of_map.rule))
 
 
 def _can_be_leased(device: Device, facts: Facts) -> bool:
@@ -166,7 +171,10 @@ class PolicyStage:
         known = self._devices.known.get(intent.device.dev) if intent.device else None
         if known is None:
             return decision
+        guarding = known.guarding
         # A device without a disk has no lease to take, such as the error map on which LVM puts a lost leg.
-        by_itself = known.guarding.guarded or known.device.system or not known.device.resources
-        guarding = known.guarding if by_itself else of_map or known.guarding
+        if of_map and known.device.resources and not known.device.system and _outranks(of_map, guarding):
+            guarding = of_map
+            if decision.mode is RuleMode.AUDIT:  # the map's rule must not enforce what the disk's only reports
+                decision = Decision(PolicyVerdict.PERMIT, RuleMode.OFF, decision.reason, generation=decision.generation)
         return under_guard(decision, guarding, facts.unresolved or known.device.problem)

@@ -14,7 +14,7 @@ from enforcer.health.own import of_status
 from enforcer.kernel.abi import GuardState
 from enforcer.model.intent import Effect
 from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
-from enforcer.policy.rules import Match, RuleMode
+from enforcer.policy.rules import Match, MultiAttached, RuleMode
 from enforcer.storage.dmtable import DmTable, DmTarget
 from enforcer.workflow.volumes._unguarded_disks import UnguardedDisks
 from enforcer.workflow.volumes.old_maps import OldMaps
@@ -102,6 +102,30 @@ def test_a_volume_without_a_disk_keeps_its_own_rule_below_an_audited_map(vg, mod
     vg.node.count(above.dev, uses=1)
     vg.node.store.hold(B)
     assert reload(vg, SHARED).effect is (Effect.REFUSE if mode is RuleMode.ENFORCE else Effect.WOULD_REFUSE)
+
+
+@pytest.mark.parametrize("held", [False, True])
+@pytest.mark.parametrize("whole", [(), ("vg",)])
+@pytest.mark.parametrize("disk_rules", [(), (replace(SAN, mode=RuleMode.AUDIT),)], ids=["default", "rule"])
+def test_an_enforced_volume_needs_the_lease_of_an_audited_disk(vg, disk_rules, whole, held):
+    vg.court.whole_groups = whole
+    vg.court.rules(BY_GROUP, *disk_rules, multi_attached=MultiAttached.AUDIT)
+    run(vg.node.devices.classifier.set_seen_by({B.lun: frozenset({"node-2"})}))
+    vg.node.count(X, uses=1)
+    if held:
+        vg.node.store.hold(B)
+    assert reload(vg, SHARED).effect is (Effect.REFUSE if held else Effect.PERMIT)
+    assert bool(vg.node.store.ours()) is not held
+
+
+@pytest.mark.parametrize("mask", ["wwn-*", "/dev/sdb"])
+def test_audit_rules_alone_refuse_no_table(vg, mask):
+    vg.node.add(lower := replace(SHARED, aliases=(*SHARED.aliases, "/dev/sdb")))
+    vg.court.rules(replace(SAN, match=Match(device=(mask,)), mode=RuleMode.AUDIT))
+    run(vg.node.devices.classifier.set_seen_by({B.lun: frozenset({"node-2"})}))
+    vg.node.count(X, uses=1)
+    vg.node.store.hold(B)
+    assert reload(vg, lower).effect is Effect.WOULD_REFUSE
 
 
 @pytest.mark.parametrize("of_the_system", [False, True])
