@@ -176,5 +176,5 @@ class PolicyStage:
         if of_map and known.device.resources and not known.device.system and _outranks(of_map, guarding):
             guarding = of_map
             if decision.mode is RuleMode.AUDIT:  # the map's rule must not enforce what the disk's only reports
-                decision = Decision(PolicyVerdict.PERMIT, RuleMode.OFF, decision.reason, generation=decision.generation)
+                decision = replace(decision, action=PolicyVerdict.PERMIT, forbidden=False, nameless=False, message="")
         return under_guard(decision, guarding, facts.unresolved or known.device.problem)

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 
 import pytest
@@ -116,6 +117,18 @@ def test_an_enforced_volume_needs_the_lease_of_an_audited_disk(vg, disk_rules, w
         vg.node.store.hold(B)
     assert reload(vg, SHARED).effect is (Effect.REFUSE if held else Effect.PERMIT)
     assert bool(vg.node.store.ours()) is not held
+
+
+def test_an_enforced_volume_waits_for_an_audited_disk_as_its_rule_says(vg):
+    vg.court.rules(BY_GROUP, replace(SAN, mode=RuleMode.AUDIT, wait_s=5.0))
+    vg.node.count(X, uses=1)
+    theirs = vg.node.store.hold(B)
+
+    async def scenario():
+        asyncio.get_running_loop().call_later(2, vg.node.store.records.pop, (theirs.resource, theirs.holder.node))
+        assert (await vg.load(X, 100, 10)).token
+
+    run(scenario())
 
 
 @pytest.mark.parametrize("mask", ["wwn-*", "/dev/sdb"])
