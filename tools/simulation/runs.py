@@ -20,6 +20,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from enforcer.linux.descriptors import pidfd_open
 from tools.simulation import _acts, system
 from tools.simulation._drills import hold_drill
 from tools.simulation._quiet import settle
@@ -84,7 +85,7 @@ class _Fork:
                 traceback.print_exc()
             finally:
                 os._exit(0)
-        self._ended = os.pidfd_open(self._pid)
+        self._ended = pidfd_open(self._pid)
 
     def fileno(self) -> int:
         """The descriptor becomes readable when the run has ended."""
