@@ -50,7 +50,7 @@ def _strictest_guard(found: Iterable[Guarding | None]) -> Guarding | None:
 
 
 def _outranks(of_map: Guarding, of_disk: Guarding) -> bool:
-    """True if a disk takes the guard of its map. A default does not enforce on a disk that is audited."""
+    """True if the map's guard applies: the disk is unguarded, or only audited while a rule enforces on the map."""
     return not of_disk.guarded or (of_disk.audit and not of_map.audit and bool(of_map.rule))
 
 
@@ -175,6 +175,6 @@ class PolicyStage:
         # A device without a disk has no lease to take, such as the error map on which LVM puts a lost leg.
         if of_map and known.device.resources and not known.device.system and _outranks(of_map, guarding):
             guarding = of_map
-            if decision.mode is RuleMode.AUDIT:  # the map's rule must not enforce what the disk's only reports
+            if decision.mode is RuleMode.AUDIT:  # an audited refusal would be enforced now; the map only needs a lease
                 decision = replace(decision, action=PolicyVerdict.PERMIT, forbidden=False, nameless=False, message="")
         return under_guard(decision, guarding, facts.unresolved or known.device.problem)
