@@ -23,6 +23,7 @@ _AGENT_S = 8.0  # a fence agent has ended by then
 def settle(site: Site) -> None:
     """Wait for the end of all uses. Then every lease, key and record must go, and each node must have a session."""
     for node in (node for node in site.nodes if node.boot.host.on):
+        # until() is done with the function before the loop takes the next node.
         until(lambda: not node.boot.host.on or all(x.ended for x in node.boot.users.threads), 10_000)  # noqa: B023
     until(lambda: not site.network.on_the_way, CALM_S)
     if not until(lambda: not site.network.has_waiters(), _LONGEST_CALL_S):

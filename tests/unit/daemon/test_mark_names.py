@@ -29,8 +29,8 @@ class Publisher:
         node.devices.unseen = False
         self._names = MarkNames("node-1", node.sysfs, node.devices, node.leases)
         monkeypatch.delenv("LVM_SYSTEM_DIR", raising=False)
-        uname = lambda: SimpleNamespace(nodename=self.host)  # noqa: E731
-        monkeypatch.setattr(_mark_names, "os", SimpleNamespace(uname=uname, environ=os.environ))
+        system = SimpleNamespace(uname=lambda: SimpleNamespace(nodename=self.host), environ=os.environ)
+        monkeypatch.setattr(_mark_names, "os", system)
         monkeypatch.setattr(_mark_names, "boot_ns", node.now)
         (node.sysfs / "etc/lvm").mkdir(parents=True)
         (node.sysfs / "etc/machine-id").write_text(f"{7:032x}\n")
