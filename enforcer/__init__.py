@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
     from types import ModuleType
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 
 class _OldPaths:

@@ -56,9 +56,9 @@
       - found: "{{ _mount_enforcer_given.founder | length > 0 and _mount_enforcer_given.founder not in groups.all }}"
         say: mount_enforcer_founder must name a host of the inventory.
       - found: "{{ _mount_enforcer_given.package | length > 0 and _mount_enforcer_wanted_version is not match('[0-9]') }}"
-        say: The name of mount_enforcer_package must contain its version, as in mount-enforcer_0.6.0_amd64.deb.
+        say: The name of mount_enforcer_package must contain its version, as in mount-enforcer_0.7.0_amd64.deb.
       - found: "{{ not _mount_enforcer_given.package and _mount_enforcer_given.version is not match('[0-9*]|$') }}"
-        say: mount_enforcer_version must be empty, or a version such as 0.6.0.
+        say: mount_enforcer_version must be empty, or a version such as 0.7.0.
       - found: >-
           {{ _mount_enforcer_installed | length > 0 and _mount_enforcer_wanted_version is match('[0-9]')
              and _mount_enforcer_installed is version(_mount_enforcer_wanted_version, '>') }}
