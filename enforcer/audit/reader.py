@@ -13,7 +13,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from enforcer import keep_released_names
 from enforcer.audit.backwards import lines_backwards
 from enforcer.audit.log_file import MOST_LINE, held_files, opened
 from enforcer.audit.parts import Part, parsed
@@ -86,6 +85,3 @@ def _replaced(path: Path, fd: int, position: int) -> bool:
         return False  # between rename and create: wait
     here = os.fstat(fd)
     return (there.st_dev, there.st_ino) != (here.st_dev, here.st_ino) or there.st_size < position
-
-
-keep_released_names(__name__)

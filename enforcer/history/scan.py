@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
-from enforcer import keep_released_names
 from enforcer.audit.reading import Batch, Reading
 from enforcer.audit.record import stamp
 from enforcer.audit.unread import meets
@@ -77,6 +76,3 @@ def each_in_seconds(times: list[str]) -> list[float]:
 def written(time_s: float) -> str:
     """RFC 3339 in UTC."""
     return stamp(datetime.fromtimestamp(time_s, UTC))
-
-
-keep_released_names(__name__)

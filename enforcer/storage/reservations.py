@@ -6,7 +6,6 @@ from __future__ import annotations
 import hashlib
 import os
 
-from enforcer import keep_released_names
 from enforcer.model.reservation import KEY_MARK
 
 _KEPT = 1 << 47
@@ -42,6 +41,3 @@ def is_kept(key: int) -> bool:
 def same_node(one: int, other: int) -> bool:
     """True if both are keys of one node, whatever the grant. An earlier boot of it writes no more."""
     return is_key(one) and (one | _KEPT) >> _TOKEN_BITS == (other | _KEPT) >> _TOKEN_BITS
-
-
-keep_released_names(__name__)

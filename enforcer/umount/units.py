@@ -12,7 +12,6 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from enforcer import keep_released_names
 from enforcer.linux.systemd import IDLE, PULLS_IN
 from enforcer.model.escape import for_terminal
 from enforcer.umount import unit_facts
@@ -208,6 +207,3 @@ def _escaped(part: bytes) -> str:
     return "".join(
         chr(byte) if NAME.fullmatch(chr(byte)) and byte not in b"-\\@" else f"\\x{byte:02x}" for byte in part
     )
-
-
-keep_released_names(__name__)

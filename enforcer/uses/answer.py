@@ -8,7 +8,6 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from enforcer import keep_released_names
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import from_bytes
 from enforcer.model.plural import counted
@@ -166,6 +165,3 @@ def _unseen(answer: Answer, found: Found, mounts: Mounts) -> None:
         answer.unseen.append(
             f"the mount namespace that {mount.shown_target} keeps has no process: nobody sees its mounts"
         )
-
-
-keep_released_names(__name__)

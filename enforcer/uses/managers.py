@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 
-from enforcer import keep_released_names
 from enforcer.linux.run import TimeoutExpired, run
 from enforcer.linux.systemd import Systemd
 from enforcer.model.errors import EnforcerError
@@ -152,6 +151,3 @@ def _volume(root: Path, dev: DevNum) -> tuple[str, str] | None:
     except Unreadable:
         return None
     return names[:2] if names else None
-
-
-keep_released_names(__name__)

@@ -10,9 +10,10 @@ from unittest import mock
 import pytest
 
 from enforcer import settings
+from enforcer._control_client import Client
 from enforcer._planning import this_node
 from enforcer._planning.survey import Survey
-from enforcer.cli import client, policy_trials
+from enforcer.cli import policy_trials
 from enforcer.cli.main import main
 from enforcer.storage import disk_access
 from tools.simulation import runs
@@ -34,7 +35,7 @@ def typed(node, *words):
         with (
             mock.patch.object(settings, "load", lambda *_, **__: node.settings),
             mock.patch.object(this_node, "look", partial(this_node.look, root=boot.host.root)),
-            mock.patch.object(client.Client, "_talk", lambda _, verb, fields, __: [boot.verb(verb, **fields)]),
+            mock.patch.object(Client, "_talk", lambda _, verb, fields, __: [boot.verb(verb, **fields)]),
             mock.patch.object(disk_access, "DiskAccess", lambda **_: Disks(boot.kernel, node.judges.check)),
             mock.patch.object(policy_trials, "Survey", partial(Survey, configuration=bytes)),
             contextlib.redirect_stdout(out),

@@ -20,19 +20,7 @@ WITNESS = ROOT / "tools/shipped/witness"  # goes into the wheel too, as package 
 # What each part may import besides itself and linux, the lowest layer. audit, cluster, kernel and storage know nothing
 # of one another: what they have to say to each other is said in the words of the model, by the workflow.
 MAY = {
-    "": {"old_paths"},
-    "old_paths": {"old_names"},
-    "old_names": set(),
-    "_released": {
-        "model",
-        "audit",
-        "history",
-        "storage",
-        "uses",
-        "umount",
-        "_next_boot",
-        "workflow",
-    },  # no part imports it
+    "": set(),
     "client": set(),
     "linux": set(),
     "model": set(),
@@ -225,8 +213,6 @@ def wrong_imports(file: Path) -> Iterator[str]:
     for module, top in imports(file):
         target, outside = part_imported(module), module.split(".")[0]
         if target in (part, "linux") or (target is None and outside in sys.stdlib_module_names):
-            continue
-        if module == "enforcer.keep_released_names":
             continue
         if target is None and outside not in THIRD_PARTY.get(part, ()):
             yield f"{outside} is not of the standard library"

@@ -15,7 +15,6 @@ _PRIVATE = re.compile(r"_[^_]")
 _DOCUMENTED = {"_exit", "_asdict", "_replace", "_make", "_fields", "_fields_", "_missing_"}
 _OURS = ("enforcer", "tools", "_typeshed")  # only type checkers import the last
 _BY_NAME = ("getattr", "hasattr", "setattr")
-_PATCHES_OURS = "old_names.py"  # it adds methods to classes of other files
 # Parsing every file would take several seconds.
 _WORTH_PARSING = re.compile(
     r"\.(?<!self\.)_[^_]|attr\(.*\"_|class \w+\((?!(Protocol|StrEnum|NamedTuple)\))|import .*\b_|from _[^_]|\n    _\w+,"
@@ -28,7 +27,7 @@ def private_names(root: Path) -> Iterator[str]:
     """Name each place with its file and line."""
     for file in sorted(file for top in _SHIPPED for file in (root / top).rglob("*.py")):
         text = file.read_text()
-        if file.name == _PATCHES_OURS or not _WORTH_PARSING.search(text):
+        if not _WORTH_PARSING.search(text):
             continue
         nodes = list(ast.walk(ast.parse(text)))
         for line, name in sorted({*_imported(nodes), *_borrowed(nodes), *_overridden(nodes)}):

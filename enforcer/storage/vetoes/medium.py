@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterator, Set
 from functools import partial
 from typing import Final, Protocol
 
-from enforcer import keep_released_names
 from enforcer.model.resource import DevNum
 from enforcer.storage import _targets, nvme_commands
 from enforcer.storage._commands import sending
@@ -97,6 +96,3 @@ def refuses_flush(medium: Medium) -> bool:
     with contextlib.suppress(OSError):
         return isinstance(medium, Disk) and not sending.scsi_out(medium._disk, _FLUSH, repeatable=True)
     return False
-
-
-keep_released_names(__name__)

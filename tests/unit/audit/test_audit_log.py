@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
 import pytest
+from audit_reading import find, read
 from audit_samples import ORIGIN, PERMITTED, REFUSED, hostile, hostile_record, intent, record
 from hypothesis import given
 from hypothesis import strategies as st
@@ -20,7 +21,8 @@ from lab_waiting import HANG_S, LONG_S, wait_for
 
 from enforcer.audit import writer
 from enforcer.audit.following import follow
-from enforcer.audit.reader import ALL, files, find, last, lines, read
+from enforcer.audit.log_file import files, lines
+from enforcer.audit.reader import ALL, last
 from enforcer.audit.reading import Reading
 from enforcer.audit.verify import Verification, verify
 from enforcer.audit.view import Record

@@ -9,13 +9,14 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
+from audit_reading import find, read
 from audit_samples import AT, ORIGIN, PERMITTED, REFUSED, intent
 from lab_waiting import LONG_S, wait_for
 
 from enforcer.audit.following import follow
-from enforcer.audit.log_file import LogFile
+from enforcer.audit.log_file import LogFile, files
 from enforcer.audit.parts import Part
-from enforcer.audit.reader import ALL, files, find, last, read
+from enforcer.audit.reader import ALL, last
 from enforcer.audit.reading import Reading
 from enforcer.audit.record import build
 from enforcer.audit.since import beginnings

@@ -7,16 +7,17 @@ import gzip
 import tempfile
 from collections.abc import Callable, Mapping
 from datetime import timedelta
-from itertools import takewhile
 from pathlib import Path
 
+from audit_reading import find, read
 from audit_samples import ALL as VERDICTS
 from audit_samples import AT, ORIGIN, intent
 from hypothesis import given
 from hypothesis import strategies as st
 from lab_waiting import LONG_S, wait_for
 
-from enforcer.audit.reader import ALL, files, find, follow, last, read
+from enforcer.audit.log_file import files
+from enforcer.audit.reader import ALL, last
 from enforcer.audit.record import build
 from enforcer.audit.view import Record
 from enforcer.audit.wanted import Wanted
@@ -162,8 +163,4 @@ def test_a_part_of_the_log_is_what_reading_all_and_cutting_gives(
         assert last(site.path, count, rotated=rotated, wanted=wanted) == latest
         newest = all_records(site.path, ALL.by_event("E-1a2b3c-7"), True)[-1:]
         assert [find(site.path, "E-1a2b3c-7")] == (newest or [None])
-        followed = follow(site.path, poll_s=0, past=count, wanted=wanted)
-        begun = list(takewhile(lambda record: record is not None, followed))
-        followed.close()
-        assert begun == latest
         assert site.log.close(LONG_S)

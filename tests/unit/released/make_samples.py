@@ -30,7 +30,6 @@ from typing import Any
 
 sys.path.insert(0, str(Path(sys.argv[1]) / "tests/unit/cluster"))  # of the released version
 
-import released_names
 import released_program as program
 from lab_cluster import Cluster, serve
 from lab_sanlock import Disk, SanlockHosts
@@ -245,7 +244,6 @@ if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as work:
         Path("replies.json").write_text(json.dumps(replies(Path(work)), indent=1, ensure_ascii=False) + "\n")
         records = asyncio.run(stores(Path("stores"), Path(work)))
-    released_names.record()
     Path("answers.json").write_text(
         json.dumps({**program.answers(), "records": records}, indent=1, ensure_ascii=False) + "\n"
     )

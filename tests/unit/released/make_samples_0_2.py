@@ -31,7 +31,6 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "stores"))
 
 import lab_external
 import make_samples as first
-import released_names
 import released_program_0_2 as program
 import released_tables
 from lab_cluster import Cluster, Node, external
@@ -198,7 +197,6 @@ def main(work: Path) -> None:
     from tools import bpf  # only this build has it there
 
     assert Path(enforcer.__file__).is_relative_to(SOURCE), "set PYTHONPATH: this is not the released version"
-    released_names.record()
     os.chdir(first.SAMPLES)
     os.environ.update(TZ="UTC", COLUMNS="200")
     time.tzset()

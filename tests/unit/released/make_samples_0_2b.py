@@ -25,7 +25,6 @@ import make_samples_0_2 as second  # first, because it puts the labs of the rele
 
 # isort: split
 import make_samples as first
-import released_names
 import released_program_0_2
 import released_program_0_2b as program
 import released_tables
@@ -235,7 +234,6 @@ async def _kubernetes(work: Path) -> dict[str, object]:
 
 def _main(work: Path) -> None:
     assert Path(enforcer.__file__).is_relative_to(second.SOURCE), "set PYTHONPATH: this is not the released version"
-    released_names.record()
     os.chdir(first.SAMPLES)
     shutil.rmtree(_PLACE, ignore_errors=True)
     for folder in ("log", "stores"):

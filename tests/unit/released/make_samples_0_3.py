@@ -27,7 +27,6 @@ import make_samples_0_2 as second  # first, because it puts the labs of the rele
 # isort: split
 import make_samples as first
 import make_samples_0_2b as third
-import released_names
 import released_program_0_3 as program
 import released_tables
 from lab_cluster import Cluster, Node
@@ -130,7 +129,6 @@ async def _kubernetes(work: Path) -> dict[str, object]:
 
 def _main(work: Path) -> None:
     assert Path(enforcer.__file__).is_relative_to(second.SOURCE), "set PYTHONPATH: this is not the released version"
-    released_names.record()
     os.chdir(first.SAMPLES)
     os.environ.update(TZ="UTC", COLUMNS="200")
     time.tzset()

@@ -30,7 +30,6 @@ import make_samples_0_2 as second  # first, because it puts the labs of the rele
 import make_samples as first
 import make_samples_0_2b as third
 import make_samples_0_3 as fourth
-import released_names
 import released_program_0_4 as program
 import released_tables
 from lab_cluster import Cluster, Node
@@ -145,7 +144,6 @@ async def _kubernetes(work: Path, version: ModuleType, added: _Adding) -> dict[s
 def make(version: ModuleType, write: Callable[[], None], added: _Adding, archives: dict[str, tuple[str, ...]]) -> None:
     """Record a release. ``version`` is its program, ``write`` makes its files, and ``added`` fills each store."""
     assert Path(enforcer.__file__).is_relative_to(second.SOURCE), "set PYTHONPATH: this is not the released version"
-    released_names.record()
     os.chdir(first.SAMPLES)
     os.environ.update(TZ="UTC", COLUMNS="200")
     time.tzset()

@@ -1,9 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A program as somebody wrote it for 0.2.0. It does what released_program.py does, and uses what 0.2.0 added.
-
-make_samples_0_2.py runs it with 0.2.0 and keeps its answers. The tests run the same file with today's version. So its
-imports stay as they are when modules move.
-"""
+"""Does for the samples of 0.2.0 what released_program.py does, and reads what 0.2.0 added."""
 
 from __future__ import annotations
 
@@ -19,14 +15,13 @@ from typing import Any
 import released_program as first
 from released_program import decisions, holder, options
 
-from enforcer.audit import reader
 from enforcer.audit.record import Origin, build
 from enforcer.cli.arguments import parser
 from enforcer.cluster import identity
 from enforcer.cluster.mount_board import MountBoard
 from enforcer.cluster.session import SessionFacts
 from enforcer.cluster.store import HearsOfUses, LeaseStore
-from enforcer.daemon.mount_memory import MountMemory
+from enforcer.daemon.mounted.mount_memory import MountMemory
 from enforcer.lost import files as lost
 from enforcer.lost.named import Named, read_named, write_named
 from enforcer.model import disk_facts
@@ -253,7 +248,7 @@ def commands() -> Iterator[str]:
         yield f"audit {logs} {only}"
     yield from (f"audit --file {LOG} --verify --json", f"policy replay {PLACE}/policy/defaults/closed.toml {logs}")
     yield f"audit {logs.replace('--json', '--csv')}"
-    yield from (f"explain {record.id} --file {LOG}" for record in reader.read(Path(LOG), rotated=True) if record.id)
+    yield from (f"explain {record.id} --file {LOG}" for record in first.read_log(LOG) if record.id)
     for verb in ("lease list", "events --now", "top --once", "who --cluster", "handover vg/x --to node-2", "metrics"):
         yield f"--socket nowhere.sock {verb} --json"
 

@@ -1,9 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A program for the second build that calls itself 0.2.0. It reads the stored data that this build added.
-
-make_samples_0_2b.py runs it with that build and keeps its answers. The tests run the same file with today's version. So
-its imports stay as they are when modules move.
-"""
+"""Reads the stored data that the second build of 0.2.0 added."""
 
 from __future__ import annotations
 

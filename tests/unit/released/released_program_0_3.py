@@ -1,9 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A program for 0.3.0. It does what the programs for 0.2.0 do, and reads what 0.3.0 added.
-
-make_samples_0_3.py runs it with 0.3.0 and keeps its answers. The tests run the same file with today's version. So its
-imports stay as they are when modules move.
-"""
+"""Does for the samples of 0.3.0 what the programs for 0.2.0 do, and reads what 0.3.0 added."""
 
 from __future__ import annotations
 

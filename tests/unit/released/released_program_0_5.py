@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A program for 0.5.0. It does what the program for 0.4.0 does, and reads what 0.5.0 added.
+"""Does for the samples of 0.5.0 what the program for 0.4.0 does, and reads what 0.5.0 added.
 
-make_samples_0_5.py runs it with 0.5.0 and keeps its answers. The tests run the same file with today's version. So its
-imports stay as they are when modules move. 0.5.0 added no key to the policy or the log, so it reads those of 0.4.0.
+0.5.0 added no key to the policy or the log, so it reads those of 0.4.0.
 """
 
 from __future__ import annotations
@@ -67,7 +66,7 @@ def _in_force(root: Path, cluster: str) -> dict[str, object]:
 def _before_sanlock(drop_in: str) -> list[str]:
     """Run the module that sanlock's unit names, and tell which variable it would write to which file.
 
-    An upgrade leaves the drop-in as it is. So this module must stay, although it is private.
+    An upgrade leaves the drop-in as it is. So this module must keep its path.
     """
     (module,) = re.findall(r" -m (\S+)", drop_in)
     with patch.object(Path, "write_text", autospec=True) as write, patch.dict(sys.modules):

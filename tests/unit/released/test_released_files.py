@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """What was written for a released version, or by it, means the same to today's.
 
-Each released_program*.py is a program for one version. That version's answers.json has what the program said with it.
+Each released_program*.py reads the samples of one version. That version's answers.json has what it said itself.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ from released_versions import (
 )
 
 from enforcer import settings
-from enforcer.audit import reader
-from enforcer.cli import this_node
+from enforcer._planning import this_node
+from enforcer.audit import log_file
 from enforcer.cluster import _settling
 from enforcer.cluster.etcd.same_cluster import SameCluster
 from enforcer.cluster.etcd.session import SessionFacts
@@ -46,7 +46,7 @@ from enforcer.cluster.external.store import ExternalStore
 from enforcer.cluster.highest_tokens import HighestTokens
 from enforcer.cluster.identity import read_session, read_tiers
 from enforcer.cluster.sqlite_store import SqliteStore
-from enforcer.daemon.neighbours import recall
+from enforcer.daemon.rounds.neighbours import recall
 from enforcer.lost import files as lost
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.guarantee import Tiers
@@ -151,12 +151,12 @@ def test_settings_say_what_they_said(version: Version, name: str) -> None:
 def test_a_log_is_read_whole_and_each_record_is_printed_as_it_stands_there(version: Version) -> None:
     log = Path(version.program.LOG)
     assert version.program.log() == corrected(version.answers["log"], version)
-    written = [json.loads(line) for file in reader.files(log) for line in reader.lines(file) if is_json(line)]
-    assert [record.raw for record in reader.read(log, rotated=True)] == written
+    written = [json.loads(line) for file in log_file.files(log) for line in log_file.lines(file) if is_json(line)]
+    assert [record.raw for record in program.read_log(version.program.LOG)] == written
 
 
 def test_a_new_record_has_the_keys_that_readers_of_0_2_know() -> None:
-    written = {record.id: record.raw for record in reader.read(Path(V0_2.program.LOG), rotated=True)}
+    written = {record.id: record.raw for record in program.read_log(V0_2.program.LOG)}
     for now in V0_2.program.audit_records():
         before = {key: value for key, value in written[now["id"]].items() if key not in OF_THE_MOMENT}
         assert still(now, before) == before

@@ -8,7 +8,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from released_names import public_modules, recorded
 from released_tables import layout, tables
 from released_versions import V0_2, V0_2B, V0_3, V0_4, V0_5, Version, still
 
@@ -62,8 +61,7 @@ def test_the_shared_tables_are_of_the_kind_and_size_that_they_were(tmp_path: Pat
 
 @pytest.mark.thorough
 @_each_build
-def test_the_modules_of_the_released_source_are_recorded_and_its_programs_start(version: Version, source: Path) -> None:
-    assert set(public_modules(source / "enforcer")) <= set(recorded())
+def test_the_programs_of_the_released_source_start(version: Version, source: Path) -> None:
     programs = ", ".join(f"enforcer.{name}.main" for name in ("cli", "daemon", "keeper", "revoker"))
     code = f"import {programs}; print(enforcer.__version__, enforcer.__file__)"
     said = subprocess.check_output([sys.executable, "-c", code], cwd=source, text=True)

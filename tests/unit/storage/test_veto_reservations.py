@@ -13,9 +13,10 @@ from hypothesis import strategies as st
 from veto_disks import Image
 from veto_marks import HERE, anything, bounded, only, owners, seen
 
+from enforcer.storage._commands.answers import sense_codes
 from enforcer.storage._commands.not_now import NotNow
 from enforcer.storage.reservations import new_key
-from enforcer.storage.vetoes import medium, reservation
+from enforcer.storage.vetoes import reservation
 from enforcer.storage.vetoes.look import HEAD_BYTES
 from enforcer.storage.vetoes.marks import Damaged
 from enforcer.storage.vetoes.reservation import PersistentReserveIn
@@ -132,7 +133,7 @@ def test_a_query_that_meets_a_transition_is_repeated_after_the_read(monkeypatch)
     ("sense", "key"), [(b"\x70\0\x05", 5), (b"\xf0\0\x26", 6), (b"\x72\x06\x29", 6), (b"\x73\x05\0", 5), (b"", 0)]
 )
 def test_sense_keys_in_both_formats(sense: bytes, key: int) -> None:
-    assert medium.sense_key(sense) == key
+    assert sense_codes(sense)[0] == key
 
 
 @anything

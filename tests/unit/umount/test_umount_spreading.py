@@ -13,7 +13,7 @@ import pytest
 from lab_systemd import service
 
 from enforcer.umount import never
-from enforcer.umount.units import USES, Stops, mount_unit, read_units
+from enforcer.umount.units import USES, Stops, mount_unit
 
 SCENES = Path(__file__).parent / "lab_spreading.py"
 PLAIN = "[Unit]\nDefaultDependencies=no\n"
@@ -169,8 +169,8 @@ def test_a_service_with_a_similar_name_may_be_stopped(name: str) -> None:
     assert not never.why_not(f"{name}.service")
 
 
-def test_the_text_of_systemctl_is_read_with_its_quotes() -> None:
-    said = b'Id=db.service\nLoadState=loaded\nActiveState=active\nRequiredBy="srv-a\\\\x2db.mount"\n'
-    stops = Stops(read_units(said), never.why_not, (), {mount_unit(b"/srv/a-b")})
+def test_a_mount_unit_is_recognised_by_its_escaped_name() -> None:
+    units = {"db.service": {"LoadState": "loaded", "ActiveState": "active", "RequiredBy": r"srv-a\x2db.mount"}}
+    stops = Stops(units, never.why_not, (), {mount_unit(b"/srv/a-b")})
     stops.add_all({"db.service": USES})
     assert stops.in_the_way == [r"srv-a\x2db.mount depends on db.service, but it could not be started again"]

@@ -11,7 +11,7 @@ import pytest
 
 from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import DevNum
-from enforcer.uses import answer, managers
+from enforcer.uses import managers
 from enforcer.uses.namespaces import read_all
 from enforcer.uses.subject import Mounts, Spread, by_path
 
@@ -32,37 +32,18 @@ def mounts() -> Mounts:
     return Mounts(read_all(Path("/proc"), ()))
 
 
-def show(*units: tuple[str, str, str]) -> bytes:
-    """As ``systemctl show`` prints them."""
-    return "\n".join(
-        f"RequiresMountsFor={paths}\nId={name}\nActiveState={state}\n" for name, state, paths in units
-    ).encode()
-
-
-def test_an_active_unit_that_requires_the_mount_is_named(tmp_path: Path, mounts: Mounts) -> None:
-    (tmp_path / "run/systemd/system").mkdir(parents=True)
-    said = show(
-        ("db.service", "active", f"/proc {tmp_path}"),
-        ("idle.service", "inactive", str(tmp_path)),
-        ("other.service", "active", "/proc [unprintable]"),
-        ("plain.service", "active", ""),
-    )
+def test_a_unit_that_requires_the_mount_is_named(tmp_path: Path, mounts: Mounts) -> None:
+    required = {
+        "db.service": ["/proc", str(tmp_path)],
+        "other.service": ["/proc", "[unprintable]"],
+        "plain.service": [],
+    }
     here = Spread(by_path(bytes(tmp_path), mounts).filesystems, frozenset())
-    found = managers.units(here, mounts, tmp_path, lambda words: said)
+    found = managers._needing(here, mounts, required)
     assert [str(need) for need in found] == ["db.service needs it mounted (RequiresMountsFor)"]
 
 
-def test_the_released_gather_takes_the_text_of_systemctl_and_asks_nobody(tmp_path: Path, mounts: Mounts) -> None:
-    (tmp_path / "run/systemd/system").mkdir(parents=True)
-    subject = by_path(bytes(tmp_path), mounts)
-    told = answer.gather(subject, mounts, (), tmp_path, show(("db.service", "active", str(tmp_path))))
-    asked = answer.gather(subject, mounts, (), tmp_path)
-    assert [need.name for need in told.needs] == ["db.service"]
-    assert [each.partition(":")[0] for each in asked.unseen if each not in told.unseen] == ["systemd cannot be asked"]
-
-
 def test_without_systemd_it_is_not_asked(tmp_path: Path, mounts: Mounts) -> None:
-    assert list(managers.units(Spread(frozenset(), frozenset()), mounts, tmp_path, pytest.fail)) == []
     assert list(managers.active_units(Spread(frozenset(), frozenset()), mounts, tmp_path)) == []
 
 

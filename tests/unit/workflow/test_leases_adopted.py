@@ -13,7 +13,7 @@ from lab_waiting import until
 from enforcer.kernel.abi import GuardState
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.resource import DevNum
-from enforcer.storage.reservations import key_of
+from enforcer.storage.reservations import key_of_node
 from tools.rig.array import Array, ScsiPath
 
 
@@ -60,7 +60,8 @@ def test_what_was_given_back_since_the_store_told_of_it_is_not_taken_up(node: No
 
 def test_what_an_earlier_boot_reserved_is_ended_when_its_lun_appears(node: Node) -> None:
     """The store forgets that boot's lease at once; the disk may come later, and with it what keeps others out."""
-    storage = Array({"node-1": key_of(node.store.hold(B, replace(ME, boot_id="boot-0")))})
+    lease = node.store.hold(B, replace(ME, boot_id="boot-0"))
+    storage = Array({"node-1": key_of_node(ME.node) | lease.token})
     node.disks.targets[SECOND] = ScsiPath(storage, "node-1")
 
     async def scenario() -> None:

@@ -1,0 +1,22 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Short ways for tests to read a log."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+from enforcer.audit.reader import ALL, last, parts_of
+from enforcer.audit.view import Record
+from enforcer.audit.wanted import Wanted
+
+
+def read(path: Path, *, rotated: bool = False, wanted: Wanted = ALL) -> Iterator[Record]:
+    """Yield the records of a log, oldest first, without damaged lines."""
+    for part in parts_of(path, rotated, wanted):
+        yield from part.records(wanted)
+
+
+def find(path: Path, event: str) -> Record | None:
+    """Find the newest record of an event id, also in rotated files."""
+    return next(iter(last(path, 1, rotated=True, wanted=ALL.by_event(event))), None)
