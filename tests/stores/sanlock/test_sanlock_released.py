@@ -13,10 +13,11 @@ from pathlib import Path
 from lab_asking import play
 from lab_cluster import Cluster
 from lab_sanlock import Disk, SanlockHosts
-from released_versions import V0_2, Version, each_version, since_0_2b, still
+from released_versions import V0_2, V0_6, Version, each_version, since_0_2b, still
 
 from enforcer.cluster.sanlock.area import Area
 from enforcer.cluster.sanlock.records import load
+from enforcer.model.disk_facts import MOVED
 from enforcer.model.lease import Guarantee
 from enforcer.model.roster import Member, Role
 
@@ -59,6 +60,12 @@ def test_the_records_are_what_they_were(version: Version, tmp_path: Path) -> Non
     ]
     assert [f"{node} {boot} {at}" for (node, boot), (_by, at) in records.fenced.items()] == before["fences"]
     assert [f"{lun}: {node} {token}" for lun, (node, token) in records.turns.items()] == before["last grants"]
+
+
+def test_the_mark_of_a_move_is_read(tmp_path: Path) -> None:
+    records = load(Area(unpack(V0_6, tmp_path), "c1").read().body)
+    moved = [entry.holder.node for entry in records.nodes.values() if MOVED in entry.luns]
+    assert moved == V0_6.answers["records"]["sanlock"]["moved"] != []
 
 
 @since_0_2b

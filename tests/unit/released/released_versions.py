@@ -18,6 +18,7 @@ import released_program_0_2b
 import released_program_0_3
 import released_program_0_4
 import released_program_0_5
+import released_program_0_6
 
 SAMPLES = Path(__file__).parent / "samples"
 
@@ -62,7 +63,8 @@ V0_2B = Version(released_program_0_2b)  # the second build that calls itself 0.2
 V0_3 = Version(released_program_0_3)
 V0_4 = Version(released_program_0_4)
 V0_5 = Version(released_program_0_5)
-SINCE_0_3 = (V0_3, V0_4, V0_5)
+V0_6 = Version(released_program_0_6)
+SINCE_0_3 = (V0_3, V0_4, V0_5, V0_6)
 VERSIONS = (V0_1, V0_2, V0_2B, *SINCE_0_3)
 each_version = pytest.mark.parametrize("version", VERSIONS, ids=str)
 since_0_2b = pytest.mark.parametrize("version", [V0_2B, *SINCE_0_3], ids=str)

@@ -7,15 +7,19 @@ import ast
 import contextlib
 import importlib
 import runpy
+import subprocess
 import sys
 from pathlib import Path
 from unittest.mock import Mock, patch
 
 import pytest
 from lab_control import Daemon
+from released_versions import V0_6, unpacked
 
+import enforcer
 from enforcer.client import Client, ClientError
 from enforcer.install import package, reloading
+from enforcer.revoker.disks import COUNTS
 from enforcer.umount import for_caller
 
 RUN_AS_MODULES = (
@@ -24,6 +28,25 @@ RUN_AS_MODULES = (
     *(f"install.{name}" for name in ("_sanlock_name", "package", "reloading", "unlabel", "lock_space", "_off_boot")),
 )
 PROGRAMS = ("cli", "cli.fence_enforcer", "daemon", "keeper", "revoker")
+EVICTION_AFTER_UPGRADE = """
+import contextlib, importlib, os, sys
+from pathlib import Path
+from unittest.mock import Mock
+import enforcer.daemon.assembly
+from enforcer.daemon.leasing.raw_users import RawUsers
+from enforcer.lost.removals import read_removals
+
+assert enforcer.__version__ == "0.6.0" and "enforcer.revoker.ways" not in sys.modules
+os.rename("enforcer", "before")
+os.symlink(sys.argv[1], "enforcer")
+importlib.invalidate_caches()
+root = Path(sys.argv[2])
+disk = Mock()
+disk.name = "sdb"
+with contextlib.suppress(OSError):  # this disk does not go away
+    RawUsers._sever(Mock(_disks=Mock(root=root), _run_dir=root), "wwn-a", disk)
+print([(removal.name, removal.evicted) for removal in read_removals(root)])
+"""
 
 
 def test_a_program_takes_a_lease_reads_events_and_gets_a_hint(tmp_path: Path) -> None:
@@ -85,3 +108,15 @@ def test_an_installed_unit_can_reload_its_program(program: str) -> None:
     with patch.multiple(reloading, _run_dir=Mock(return_value="run"), **{f"_{program}": (reload := Mock())}):
         assert reloading.main([program, "4711"]) == 0
     reload.assert_called_once_with("run", 4711)
+
+
+def test_a_daemon_of_0_6_that_runs_on_todays_files_cuts_a_disk_when_it_is_evicted(tmp_path: Path) -> None:
+    """It imports the revoker's modules only then. They get the other modules from the running daemon."""
+    root = tmp_path / "root"
+    disk = root / "sys/block/sdb"
+    (disk / "device").mkdir(parents=True)
+    for name, text in {"device/state": "running\n", "device/delete": "", **dict.fromkeys(COUNTS, "0\n")}.items():
+        (disk / name).write_text(text)
+    command = [sys.executable, "-B", "-c", EVICTION_AFTER_UPGRADE, Path(enforcer.__file__).parent, root]
+    assert subprocess.check_output(command, cwd=unpacked(V0_6, tmp_path), text=True) == "[('sdb', True)]\n"
+    assert [(disk / "device" / name).read_text() for name in ("state", "delete")] == ["offline\n", "1\n"]

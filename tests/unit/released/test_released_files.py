@@ -111,7 +111,8 @@ def each(what: str, of: Callable[[Version], Iterable[str]]) -> pytest.MarkDecora
 
 def corrected(answer: object, version: Version) -> object:
     """What the released version said, with today's texts."""
-    if isinstance(answer, dict) and answer.get("lun") == "wwn-0x5000c500a" and answer.get("refusals") == 11:
+    is_timeline = version is V0_2 and isinstance(answer, dict) and answer.get("lun") == "wwn-0x5000c500a"
+    if is_timeline and answer.get("refusals") == 11:
         answer = answer | {"refusals": 10}  # the timeline of 0.2.0 counted a would-be refusal as a refusal
     if isinstance(answer, dict):
         return {key: corrected(value, version) for key, value in answer.items()}

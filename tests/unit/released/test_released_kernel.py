@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 from released_tables import layout, tables
-from released_versions import V0_2, V0_2B, V0_3, V0_4, V0_5, Version, still
+from released_versions import V0_2, V0_2B, V0_3, V0_4, V0_5, V0_6, Version, still
 
 from enforcer.kernel import abi, upgrade
 from tools.packaging import bpf
 
 _COPIED = ("uses", "ledger")  # an upgrade copies the counts from these tables
 THEIR_STRUCTS = "config deadline guard self event missing stats super close param params use ledger"
-_ABIS = ((V0_2, 11), (V0_2B, 13), (V0_3, 14), (V0_4, 14), (V0_5, 14))
+_ABIS = ((V0_2, 11), (V0_2B, 13), (V0_3, 14), (V0_4, 14), (V0_5, 14), (V0_6, 14))
 _each_build = pytest.mark.parametrize("version", [version for version, _ in _ABIS], ids=str)
 
 
