@@ -78,6 +78,11 @@ def released_0_5(place: Path) -> Path:
     return _unpacked(place, *(RELEASED.parent / "0.5.0").glob("source-*.tar.xz"))
 
 
+def released_0_6(place: Path) -> Path:
+    """The same for version 0.6.0."""
+    return _unpacked(place, *(RELEASED.parent / "0.6.0").glob("source-*.tar.xz"))
+
+
 def detach(cluster: Cluster, node: Node) -> None:
     """Stop the daemon and remove its gate, so that an older version can start. Raises CommandFailed."""
     cluster.stop_daemon(node)

@@ -99,8 +99,13 @@ def test_an_upgrade_keeps_the_leases_and_proves_their_boot(
 
 @pytest.mark.parametrize(
     ("version", "unpack"),
-    [("0.3.0", variants.released_0_3), ("0.4.0", variants.released_0_4), ("0.5.0", variants.released_0_5)],
-    ids=["0_3", "0_4", "0_5"],
+    [
+        ("0.3.0", variants.released_0_3),
+        ("0.4.0", variants.released_0_4),
+        ("0.5.0", variants.released_0_5),
+        ("0.6.0", variants.released_0_6),
+    ],
+    ids=["0_3", "0_4", "0_5", "0_6"],
 )
 def test_beside_a_later_release_a_disk_moves_both_ways(
     story: Story, cluster: Cluster, one: Node, two: Node, tmp_path: Path, version: str, unpack: Callable[[Path], Path]

@@ -121,7 +121,9 @@ def test_an_upgrade_from_0_2_leases_an_older_export_and_gives_mounts_their_waive
     node.run(f"/run/attempt open {writable}", check=True)
 
 
-@pytest.mark.parametrize("unpack", [variants.released_0_3, variants.released_0_4, variants.released_0_5])
+@pytest.mark.parametrize(
+    "unpack", [variants.released_0_3, variants.released_0_4, variants.released_0_5, variants.released_0_6]
+)
 def test_the_programs_of_a_release_are_taken_over_and_can_take_over_again(
     cluster: Cluster, node: Node, tmp_path: Path, unpack: Callable[[Path], Path]
 ) -> None:

@@ -109,13 +109,13 @@ def test_a_cluster_boots_and_moves_with_the_hold_on(machines, name):
 
 
 @pytest.mark.parametrize("store", ["sqlite", "etcd"])
-def test_a_cluster_of_0_5_is_upgraded_while_it_runs(machines, store):
+def test_a_cluster_of_0_6_is_upgraded_while_it_runs(machines, store):
     site = machines.with_cluster(GUIDES["system_id"])
     steps = Steps(site)
     try:
-        manual.install(site, manual.package_0_5())
+        manual.install(site, manual.package_0_6())
         manual.enforce(site, store)
-        assert site.sh(site.nodes[0], "enforcer version").startswith("enforcer 0.5.0")
+        assert site.sh(site.nodes[0], "enforcer version").startswith("enforcer 0.6.0")
         steps.upgrade()
     except Exception:
         print(site.diagnosis(), flush=True)

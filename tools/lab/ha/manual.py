@@ -20,7 +20,7 @@ from tools.lab.san.debian_pair import SANLOCK
 
 _PAGE = "docs/pacemaker.md"
 _PACKAGE = f"{HOME}/mount-enforcer_lab.deb"
-_COMMIT_0_5 = "1248b786"
+_COMMIT_0_6 = "ef98fbb6"
 _BUILD = "import sys; from tools.lab.kubernetes.site import package; sys.stdout.buffer.write(package())"
 _OPTIONAL = "`enforcer policy reload`"  # to try a new rule in mode audit
 _SWITCHES = ("enforcer off --yes", "enforcer on")
@@ -51,9 +51,9 @@ def _follow(site: Site, steps: list[page.Command], nodes: Sequence[Debian] = ())
     assert not (wrong := next(reader.follow_all(steps), "")), wrong
 
 
-def package_0_5() -> bytes:
-    """Build the package of 0.5.0 with its own tools, which only git's history has. Raises CalledProcessError."""
-    sources = subprocess.check_output(["git", "-C", CHECKOUT, "archive", _COMMIT_0_5])
+def package_0_6() -> bytes:
+    """Build the package of 0.6.0 with its own tools, which only git's history has. Raises CalledProcessError."""
+    sources = subprocess.check_output(["git", "-C", CHECKOUT, "archive", _COMMIT_0_6])
     with tempfile.TemporaryDirectory() as place:
         subprocess.run(["tar", "-xC", place], input=sources, check=True)
         return subprocess.check_output([sys.executable, "-c", _BUILD], cwd=place)
