@@ -97,9 +97,14 @@ class Line(NamedTuple):
         return "remote-fs.target" in self._values("after", "requires", "wants")
 
     @property
+    def starters(self) -> list[str]:
+        """The units that the line names to start it."""
+        return self._values("wanted-by", "required-by")
+
+    @property
     def wanted_early(self) -> bool:
         """True if a target that comes before the network starts the line."""
-        return any(map(EARLY_TARGET.fullmatch, self._values("wanted-by", "required-by")))
+        return any(map(EARLY_TARGET.fullmatch, self.starters))
 
     @property
     def device(self) -> str:

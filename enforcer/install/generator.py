@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The systemd generator (systemd.generator(7)). It orders device, fsck and mount after ``enforcer-prepare@``.
 
-An early copy of this file runs before /opt and /var are mounted. So it imports nothing of the package but
-``_next_boot/tables.py``, ``drop_ins.py`` and ``ungated.py``, which ``layout.py`` copies with it.
+An early copy of this file runs before /opt and /var are mounted. So it imports only the standard library, and the
+modules that ``layout.py`` copies with it.
 """
 
 from __future__ import annotations
@@ -15,12 +15,13 @@ import re
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Generator, Iterator, Sequence
 from pathlib import Path
 
 if __name__ == "__main__":  # python -I does not look beside a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
+from enforcer._next_boot import note
 from enforcer._next_boot.tables import (
     CRYPTTAB,
     FSTAB,
@@ -41,7 +42,7 @@ from enforcer._next_boot.tables import (
     unit_name,
     with_dependents,
 )
-from enforcer.install import ungated
+from enforcer.install import crash_kernel, mount_points, ungated
 from enforcer.install.drop_ins import drop_in, mask
 from enforcer.install.ungated import _COMMAND, _is_alone, _switch_now
 
@@ -62,6 +63,8 @@ __all__ = [
 SYSTEMDS_GENERATOR = "/usr/lib/systemd/system-generators/systemd-fstab-generator"
 _CRYPT_GENERATOR = "/usr/lib/systemd/system-generators/systemd-cryptsetup-generator"
 _HOLD = "udev/enforcer-hold"
+_TARGETS = ("local-fs", "remote-fs", "swap", "cryptsetup", "remote-cryptsetup")
+_ESCAPES = str.maketrans({" ": "\\040", "\t": "\\011", "\n": "\\012", "\\": "\\134"})
 _NO_DEFAULTS = ("[Unit]", "DefaultDependencies=no", "Conflicts=umount.target", "Before=umount.target")
 _WITHOUT_CRYPTTAB = re.compile(r"luks(\.crypttab)?=(no|0|false|off)|luks\.(uuid|name)=.*")
 
@@ -123,16 +126,17 @@ def _move_after_network(lines: Sequence[Line], early: Path) -> None:
     copy = early / "enforcer.fstab"
     with copy.open("wb") as file:
         for line in lines:
-            source, target, fstype, options, *rest = (*line.fields, *("auto", "defaults")[len(line.fields) - 2 :])
+            source, target, fstype, _, *rest = (*line.fields, *("auto", "defaults")[len(line.fields) - 2 :])
+            options = ",".join(filter(None, line.options)).translate(_ESCAPES) or "defaults"
             added = "_netdev,nofail" if line.comes_last else "_netdev"  # else remote-fs.target would wait for it too
             file.write(os.fsencode(" ".join((source, target, fstype, f"{options},{added}", *rest)) + "\n"))
     _run(SYSTEMDS_GENERATOR, early, SYSTEMD_FSTAB=str(copy))
     for unit in (f"{unit_name(line.target)}.{kind}" for line in lines for kind in ("mount", "automount")):
         if (early / unit).exists():
             drop_in(early, unit, "source", "[Unit]", f"SourcePath={FSTAB}")
-            for link in (early / "local-fs.target.requires" / unit, early / "local-fs.target.wants" / unit):
-                if not os.path.lexists(link):  # else x-systemd.wanted-by= asks for it
-                    mask(link)
+            for place in ("local-fs.target.requires", "local-fs.target.wants", "remote-fs.target.requires"):
+                if not os.path.lexists(early / place / unit):  # else the new line asks for it
+                    mask(early / place / unit)
     # These order the target after growfs and quota, which follow the mount.
     for order in early.glob("remote-fs.target.d/*.conf"):
         mask(early / "local-fs.target.d" / order.name)
@@ -155,6 +159,15 @@ def _unlock_after_network(lines: Sequence[Line], early: Path) -> None:
             link.parent.mkdir(exist_ok=True)
             link.unlink(missing_ok=True)  # two lines may have one name
             link.symlink_to(f"../{line.unit}")
+
+
+def _leave_out(line: Line, early: Path) -> None:
+    """Keep the boot from starting a line, as ``noauto`` would."""
+    automount = [f"{unit_name(line.target)}.automount"] if "x-systemd.automount" in line.options else []
+    for starter in (*(f"{name}.target" for name in _TARGETS), *(x for x in line.starters if "/" not in x)):
+        for unit in (line.unit, *automount):
+            mask(early / f"{starter}.requires" / unit)
+            mask(early / f"{starter}.wants" / unit)
 
 
 def _run(program: str, early: Path, **table: str) -> None:
@@ -229,27 +242,45 @@ def generate(
     """
     if {"fstab=no", "fstab=0", "fstab=false", "fstab=off"} & set(switches):
         lines = [line for line in lines if line.unlocks]
+    noted = note.read(etc.parent)
+    if crash_kernel.is_running(etc.parent):
+        yield from crash_kernel.bar(lines, noted, early, prefix, etc)
+        return
     switch = _switch_now(switches, etc)
     is_ungated = switch == "enforcer=off" or (switch == _COMMAND and _is_alone(etc))
+    noted = None if noted is None or _is_alone(etc) else noted if switch else noted.checked()
+    # Without the gate a line that waits is left out, and one that the note does not know may well be local.
+    written, lines = lines, [*note.adopt(lines, noted, prefix, unknown_too=not switch), *note.unit_lines(noted)]
+    changed = {new: old for old, new in zip(written, lines) if new != old}  # noqa: B905, Python 3.9 lacks strict
     try:
         if (etc / f"{_HOLD}.conf").exists():
             _serve_hold(lines, normal, prefix, etc)
-        yield from _order_all(lines, normal, early, prefix, switches, asks=not is_ungated)
+        waiting = yield from _order_all(lines, changed, normal, early, prefix, switches, asks=not is_ungated)
+        for old in (old for new, old in changed.items() if new.options[-1] == "noauto"):
+            _leave_out(old, early)
         _keep_trying(lines, normal)
+        mount_points.guard([] if switch else waiting, noted.users if noted else {}, normal)
     finally:  # a failure above must not make a second writer
         if switch:
             yield from ungated.bar(lines, early, prefix, switch, etc)
 
 
 def _order_all(
-    lines: Sequence[Line], normal: Path, early: Path, prefix: str, switches: Sequence[str], *, asks: bool
-) -> Iterator[str]:
-    """``asks``: fsck asks the daemon."""
+    lines: Sequence[Line],
+    changed: Container[Line],
+    normal: Path,
+    early: Path,
+    prefix: str,
+    switches: Sequence[str],
+    *,
+    asks: bool,
+) -> Generator[str, None, list[Line]]:
+    """Return all lines that wait. ``changed``: those with other options than their table has. ``asks``: fsck asks."""
     if any(map(_WITHOUT_CRYPTTAB.fullmatch, switches)) or not Path(_CRYPT_GENERATOR).exists():
         lines = [line for line in lines if not line.unlocks]
     ours = {line: why for line, why in troubles(lines, prefix).items() if line.ours}
     waiting = {*dependents((line for line, why in ours.items() if not why), lines, Bond.FOLLOWS)}
-    local = sorted(line for line in waiting if "_netdev" not in line.options)
+    local = sorted(line for line in waiting if "_netdev" not in line.options or line in changed)
     if mounts := [line for line in local if not line.unlocks]:
         _move_after_network(mounts, early)
     if encrypted := [line for line in local if line.unlocks]:
@@ -268,6 +299,7 @@ def _order_all(
             why = error.strerror or str(error)
         if why:
             yield f"{line.place} does not wait for the gate: {why}"
+    return sorted(waiting)
 
 
 def main(arguments: Sequence[str]) -> int:

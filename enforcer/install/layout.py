@@ -31,7 +31,10 @@ _SOURCES = _IN_WHEEL if _IN_WHEEL.is_dir() else _PACKAGE.parent
 _POLICY = _PACKAGE / "policy/shipped" if _IN_WHEEL.is_dir() else _SOURCES / "policy"
 KUBERNETES_POLICY = _POLICY / "70-kubernetes.toml.example"  # only "setup --kubernetes" installs it
 # These run before the package may be mounted.
-_COPIED = ("install/generator.py", "install/drop_ins.py", "install/ungated.py", "_next_boot/tables.py")
+_COPIED = (
+    *("install/generator.py", "install/drop_ins.py", "install/ungated.py", "install/mount_points.py"),
+    *("install/crash_kernel.py", "_next_boot/tables.py", "_next_boot/note.py"),
+)
 _BESIDE_UNITS = {
     "upcall-mount.conf": f"{UNITS}/run-enforcer-upcall-served.mount.d/10-enforcer.conf",
     "sysusers.conf": "/usr/lib/sysusers.d/mount-enforcer.conf",
