@@ -16,19 +16,36 @@ from enforcer._next_boot import layers
 from enforcer.linux import atomic_file
 from enforcer.linux.distribution import text_of
 
+DECLINED = "etc/udev/enforcer-hold.off"
+
+
+def is_declined(root: Path) -> bool:
+    return (root / DECLINED).exists()
+
+
+def decline(root: Path) -> None:
+    """Keep the daemon from switching the hold on by itself."""
+    text = "# Written by enforcer setup --no-hold. To switch the hold on again: enforcer setup --hold\n"
+    atomic_file.write(root / DECLINED, text, mode=0o644, durable=True)
+
+
+def accept(root: Path) -> None:
+    (root / DECLINED).unlink(missing_ok=True)
+
 
 def is_on(root: Path) -> bool:
     return (root / LIST).exists()
 
 
-def write(root: Path, listing: Listing, memory: Mapping[str, object], *, turn_on: bool = False) -> None:
-    """Replace the files that differ, if the hold is on."""
+def write(root: Path, listing: Listing, memory: Mapping[str, object], *, turn_on: bool = False) -> bool:
+    """Replace the files that differ if the hold is on, and return whether it is. A declined hold stays off."""
     with _locked(root):
-        if turn_on or is_on(root):
+        if is_on(root) or (turn_on and not is_declined(root)):
             texts = {layers.FILE: json.dumps({"schema": 1, **memory}, indent=1) + "\n", LIST: listing.text()}
             for name, text in texts.items():
                 if text_of(root / name) != text:
                     atomic_file.write(root / name, text, mode=0o644, durable=True)
+        return is_on(root)
 
 
 def turn_off(root: Path) -> bool:
