@@ -108,14 +108,3 @@ def _accepted(reply: Mapping[str, object]) -> Mapping[str, object]:
         return reply
     sentence = text(reply, "error", 1024) or "the daemon refused, and did not say why"
     raise Refused(sentence, text(reply, "hint", 1024), number(reply, "exit") or int(Exit.FAILURE))
-
-
-if not TYPE_CHECKING:
-
-    def __getattr__(name: str) -> Path:
-        """Make ``SOCKET`` of 0.1.0 on demand, because pathlib slows the start of every command."""
-        if name != "SOCKET":
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from pathlib import Path
-
-        return Path(CONTROL_SOCKET)

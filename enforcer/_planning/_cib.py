@@ -33,7 +33,8 @@ class Pacemaker:
     def state(self) -> ClusterState:
         """Raises EnforcerError."""
         from enforcer.cluster.manager.pacemaker import STATE
-        from enforcer.cluster.manager.pacemaker_state import Unreadable, read_state
+        from enforcer.cluster.manager.pacemaker_state import read_state
+        from enforcer.cluster.manager.pacemaker_xml import Unreadable
         from enforcer.uses.managers import output
 
         try:

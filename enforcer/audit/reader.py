@@ -22,7 +22,7 @@ from enforcer.audit.wanted import Wanted
 from enforcer.linux.presence import exists
 from enforcer.model.places import AUDIT_LOG
 
-LOG = Path(AUDIT_LOG)  # programs import it from here
+LOG = Path(AUDIT_LOG)
 ALL: Final = Wanted()
 
 

@@ -29,7 +29,7 @@ def run(options: Namespace, output: Output) -> int:
         raise PermissionRefused("only root may confirm a change of the cluster", hint="run it with sudo")
     written = settings.load(options.config, as_written=True)
     named = Identity.of(written.store)
-    force = getattr(options, "force", False)  # a caller of 0.5.0 does not pass it
+    force = options.force
     changed = is_needed(written, Client(options.socket), force=force)
     runner = run_command if units.has_systemd() else None
     notes = [*_boot_check.warnings_of(written), *confirm(written, runner, force=force)] if changed else []

@@ -19,7 +19,7 @@ from enforcer._planning import _boot_check, this_node
 from enforcer.audit.loose import mapping, text
 from enforcer.cli import _hold, confirm_cluster, starting
 from enforcer.cli.output import Output
-from enforcer.cli.redaction import LEFT_OUT, Redaction
+from enforcer.cli.redaction import Redaction
 from enforcer.install import units
 from enforcer.install.kubernetes import files, kubeconfig, kubelet
 from enforcer.install.pair.services import START_OURS, Command, Runner, Services, run_command
@@ -33,6 +33,7 @@ from enforcer.model.errors import (
     UsageError,
 )
 from enforcer.model.escape import for_terminal
+from enforcer.model.left_out import LEFT_OUT
 from enforcer.model.resource import Device
 from enforcer.policy.document import read_bytes
 from enforcer.policy.engine import guards
@@ -92,7 +93,7 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
     if not access.node:  # it need not be the host's name
         with _on_trial(access) as store:
             access = replace(access, node=kubeconfig.node_of(f"the credential of {file}", *node.ask_identity(store)))
-    audit = getattr(options, "audit", False)  # a caller of 0.2.0 does not pass it
+    audit = options.audit
     chosen, policy, planned = files.plan(node.root, access, process.unit, audit=audit)
     notes = _check_rule(node.root, chosen, policy, planned[-1].path, audit=audit)
     notes += _boot_check.warnings_of(chosen, node.root, policy)

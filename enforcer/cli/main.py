@@ -16,7 +16,7 @@ with quiet_interrupt():
     import os
     import sys
 
-    from enforcer.cli.arguments import VERBS, parser
+    from enforcer.cli.arguments import parser
     from enforcer.model.errors import REPORT_IT, EnforcerError, PermissionRefused
     from enforcer.model.options import PIPE_CLOSED, STDOUT, flush_or_drop
 
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
 
     from enforcer.cli.verbs import Verb
 
-__all__ = ["VERBS", "complain", "main", "parser"]
 _HINTS = {
     errno.ENOSPC: "make room on that filesystem; df -h and df -i show which is full",
     errno.EDQUOT: "make room, or raise the quota",

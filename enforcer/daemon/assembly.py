@@ -33,8 +33,7 @@ from enforcer.daemon._hold import wiring as hold_wiring
 from enforcer.daemon._outdated import wiring as outdated_wiring
 from enforcer.daemon.backends import Guarantees, OfName, make_view
 from enforcer.daemon.control import Answer, Control
-from enforcer.daemon.core import Base, opened_base
-from enforcer.daemon.core import Start as Start
+from enforcer.daemon.core import Base, Start, opened_base
 from enforcer.daemon.disks import wiring as disks_wiring
 from enforcer.daemon.feature import Feature, together
 from enforcer.daemon.fencing import wiring as fencing_wiring

@@ -63,10 +63,6 @@ class Guarantees:
         """``sources()`` is called at each grant. It returns the promises, and what the lease of a name may promise."""
         self._sources = sources
 
-    def learn_from(self, promises: Promises, of_name: OfName) -> None:
-        """Go by these from now on."""
-        self._sources = lambda: (promises, of_name)
-
     def of(self, resources: frozenset[ResourceId]) -> Guarantee:
         """Tell what a lease of these may promise. Without sources it promises nothing."""
         if self._sources is None:

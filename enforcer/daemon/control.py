@@ -26,7 +26,6 @@ from enforcer import __version__
 from enforcer.audit.writer import AuditLog
 from enforcer.daemon.reporting._commands import Notice, run_by
 from enforcer.daemon.reporting.news import News
-from enforcer.linux.accounts import group_id as group_id  # its place in 0.2.0
 from enforcer.model.errors import EnforcerError, PermissionRefused, UsageError
 from enforcer.model.escape import to_json
 from enforcer.workflow.portions import PORTION, in_portions

@@ -86,7 +86,7 @@ class Gate:
 
     async def enforce(self, policy: Policy) -> None:
         """From now on refusals count. Raises EnforcerError if the gate does not answer as it is told."""
-        self.tables.configure(enforce=1, strict=0, unknown_allow=int(policy.defaults.unknown is Implicit.ALLOW))
+        self.tables.configure(enforce=1, strict=0, unknown_allow=int(policy.defaults.unknown is Implicit.PERMIT))
         await asyncio.to_thread(self._cover)
         await probe.drive(self._attached.programs)
 

@@ -19,8 +19,6 @@ from enforcer.kernel import hooks
 from enforcer.kernel.selftest import PHANTOM, PHANTOM_PATH
 from enforcer.kernel.selftest.ways import WAYS, Absent, Subject
 from enforcer.model.errors import REPORT_IT, EnforcerError, PrerequisiteMissing
-from enforcer.workflow.requests.self_test import ERRNO as ERRNO  # 0.1.0 had it here
-from enforcer.workflow.requests.self_test import FSTYPE as FSTYPE  # 0.1.0 had it here
 
 WITHIN_S = 30
 _LOOK_S = 0.02

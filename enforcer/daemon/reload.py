@@ -108,7 +108,7 @@ class Reload:
                 raise
             self._policy.now = policy
             tell_fstypes(policy, self._tables)
-            self._tables.configure(unknown_allow=int(policy.defaults.unknown is Implicit.ALLOW))
+            self._tables.configure(unknown_allow=int(policy.defaults.unknown is Implicit.PERMIT))
             await self._devices.judge_again()
             self._uncounted.look_again()
             self._recorder.log.reopen()

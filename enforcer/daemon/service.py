@@ -9,11 +9,11 @@ import logging
 from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, contextmanager
 
-from enforcer.daemon.assembly import Parts, Start, put_together
+from enforcer.daemon.assembly import Parts, put_together
+from enforcer.daemon.core import Start
 from enforcer.daemon.gate import Gate
 from enforcer.daemon.notify import notify
 from enforcer.daemon.tasks import Tasks
-from enforcer.daemon.workers import WORKERS as WORKERS  # 0.1.0 had it here
 from enforcer.daemon.workers import Workers
 
 log = logging.getLogger(__name__)

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from enforcer.daemon.assembly import Start
+from enforcer.daemon.core import Start
 from enforcer.daemon.gate import in_force
 from enforcer.daemon.notify import notify
 from enforcer.daemon.service import Service

@@ -28,11 +28,6 @@ _SHARED = ("gfs2", "ocfs2")
 _TOKENS = (1 << 53) - 1  # what a float holds exactly
 
 
-def in_conflict(sentence: str) -> str:
-    """Return the resource of an older version's record or warning of a conflict; "" for any other sentence."""
-    return old_records.conflict(sentence)[0]
-
-
 def conflict_of(line: Line) -> tuple[str, str]:
     """Return the resource that a conflict's note finds on two nodes, or "", and what was found."""
     return (line.resource, line.detail) if line.resource else old_records.conflict(line.reason)

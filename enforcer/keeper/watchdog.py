@@ -162,6 +162,3 @@ def _hint(number: int | None) -> str:
     if number in (errno.ENOENT, errno.ENODEV, errno.ENXIO):
         return "load the driver of this machine's watchdog, or softdog, before the keeper starts"
     return ""
-
-
-Device = WatchdogDevice  # the name in 0.1.0

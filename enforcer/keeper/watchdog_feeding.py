@@ -136,6 +136,3 @@ class Feeder:
     def _run(self) -> None:
         while not self._ends.wait(programmed_s(self._watchdog_s) / MEALS):
             self.once()
-
-
-__all__ = ["Feeder", "may_feed", "used"]

@@ -468,7 +468,3 @@ def mismatches(object_path: str) -> list[str]:
     finally:
         btf.close()
     return wrong
-
-
-State = GuardState  # the name in 0.1.0
-Question = DecideArguments  # the name in 0.1.0

@@ -13,7 +13,7 @@ import os
 import signal
 import struct
 
-_PR_SET_PDEATHSIG, _PR_SET_NAME = 1, 15
+_PR_SET_PDEATHSIG = 1
 _BASE = 0x400000
 _CODE = {
     # pause(): mov eax,34; syscall; jmp -9   (arch/x86/entry/syscalls/syscall_64.tbl)

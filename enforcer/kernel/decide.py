@@ -91,7 +91,3 @@ def short_name(name: bytes) -> int:
 def short_slot(name: int) -> int:
     """Where the table ``short_types`` has a name."""
     return (name * 0x9E3779B97F4A7C15 & 0xFFFFFFFFFFFFFFFF) >> 54
-
-
-Decision = GuardDecision  # the name in 0.1.0
-Question = GuardQuestion  # the name in 0.1.0

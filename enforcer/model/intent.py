@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A request as policy rules and audit records know it, and its verdict. Programs of others know it as ``Intent``."""
+"""A request as policy rules and audit records know it, and its verdict."""
 
 from __future__ import annotations
 

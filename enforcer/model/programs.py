@@ -7,8 +7,6 @@ import os
 import stat
 from pathlib import Path
 
-from enforcer.linux.run_async import Heard as Heard
-
 PREPARING = "ENFORCER_PREPARING"  # in the environment of a step, and of all that it starts: no rule has steps for those
 PREPARED_FOR = "ENFORCER_PREPARED_FOR"  # in the environment of mount(8): the ``enforcer mount`` that has it prepared
 

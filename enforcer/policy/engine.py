@@ -48,10 +48,6 @@ class PolicyVerdict(Word):
     PERMIT = "pass"  # without a lease
     LEASE = "lease"  # permit it if the lease is ours
     REFUSE = "refuse"
-    PASS = "pass"  # the older name of PERMIT
-
-
-Action = PolicyVerdict  # programs import it by this name
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +109,6 @@ class FsHandling(IntEnum):
     PERMIT = 1
     ASK = 2  # and permit when the daemon is dead
     ASK_REFUSE_DEAD = 3  # and refuse when the daemon is dead
-    PASS, ASK_DENY_DEAD = 1, 3  # older names
 
 
 def decide(policy: Policy, intent: Intent, facts: Facts = NO_FACTS) -> Decision:

@@ -32,7 +32,6 @@ _INHERITED_NAME = re.compile(r"(vg|lv|partuuid|partlabel):")
 _LIKE_A_POLICY = re.compile(r"[0-9]{2}-.+\.toml(?:\.txt)?", re.IGNORECASE)
 
 #: How other programs spell a LUN, or name what is on it. ``spellings`` says what it means; others import this.
-FOREIGN_NAME = re.compile(r"(scsi-|dm-uuid-mpath-)?3[0-9A-Fa-f]{6}|naa\.|(UUID|LABEL|PARTUUID|PARTLABEL|ID)=")
 
 
 def lint(policy: Policy, devices: Iterable[Device] = ()) -> list[Problem]:

@@ -140,7 +140,7 @@ def names_of(device: Device) -> set[str]:
 
 def _acts_without_lun(rule: Rule) -> bool:
     """True if a rule names a device and needs no lease: it can speak where there is no LUN."""
-    return bool(rule.match.device) and (rule.verdict is RuleVerdict.DENY or rule.mode is RuleMode.OFF)
+    return bool(rule.match.device) and (rule.verdict is RuleVerdict.REFUSE or rule.mode is RuleMode.OFF)
 
 
 def names_fstype(rule: Rule, fstype: str) -> bool:
@@ -227,11 +227,6 @@ def _of_mount(match: Match, intent: Intent) -> Iterator[tuple[str, Answer]]:
             yield key, Answer.YES if any_mask(globs, [value]) else Answer.NO
 
 
-def match_subject(subject: Subject, caller: Caller) -> Answer:
-    """The conditions on who asks, taken together."""
-    return min((found for _, found in _of_subject(subject, caller)), default=Answer.YES)
-
-
 def _of_subject(subject: Subject, caller: Caller) -> Iterator[tuple[str, Answer]]:
     """A caller has no unit for sure only if its cgroup is known."""
     for key, mask, value, known in (
@@ -243,11 +238,6 @@ def _of_subject(subject: Subject, caller: Caller) -> Iterator[tuple[str, Answer]
             yield key, Answer.PERHAPS if not known else Answer.YES if mask.matches(value) else Answer.NO
     if subject.uid is not None:
         yield "uid", Answer.YES if subject.uid.matches(caller.uid) else Answer.NO
-
-
-def rules_of_type(policy: Policy, fstype: str) -> list[Rule]:
-    """The rules that a mount of a type without a device may meet."""
-    return [rule for rule in policy.rules if names_fstype(rule, fstype)]
 
 
 def rules_about_type(policy: Policy, fstype: str) -> list[Rule]:

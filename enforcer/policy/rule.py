@@ -29,7 +29,6 @@ class RuleVerdict(Word):
 
     LEASE = "lease"  # permitted for whoever gets the lease
     REFUSE = "deny"  # whoever asks
-    DENY = "deny"  # the older name of the same
 
 
 class OnUmount(StrEnum):

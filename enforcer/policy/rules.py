@@ -63,7 +63,6 @@ class Implicit(Word):
 
     PERMIT = "allow"
     REFUSE = "deny"
-    ALLOW, DENY = "allow", "deny"  # older names
 
 
 class MultiAttached(Word):
@@ -73,7 +72,6 @@ class MultiAttached(Word):
     LEASE = "lease"
     AUDIT = "audit"  # report what "refuse" would have refused
     PERMIT = "allow"
-    ALLOW, DENY = "allow", "deny"  # older names
 
 
 class FailMode(Word):
@@ -81,7 +79,6 @@ class FailMode(Word):
 
     REFUSE = "deny"  # every ask
     REFUSE_GUARDED = "deny-guarded"  # asks that concern a guarded device or a type that a rule names
-    DENY, DENY_GUARDED = "deny", "deny-guarded"  # older names
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 
 from enforcer.settings.disks import Known, Mark
 from enforcer.storage import clusterfs
-from enforcer.storage.vetoes import lvm
+from enforcer.storage.lvm.label import volume_uuid
 
 HEAD_BYTES = 65536 + 4096  # up to the end of the superblock that lies farthest from the beginning
 MOST_PARTS = 128
@@ -70,7 +70,7 @@ def filesystems(head: bytes) -> Iterator[Mark]:
         text = head[168:208].partition(b"\0")[0].replace(b"-", b"").lower()
         if len(text) == 32 and text.isalnum():
             yield Mark(Known.FS_UUID, text.decode("ascii", "replace"))
-    if volume := lvm.volume_uuid(head):
+    if volume := volume_uuid(head):
         yield Mark(Known.PV_UUID, volume)
 
 

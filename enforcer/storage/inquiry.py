@@ -22,7 +22,6 @@ from enforcer.storage._commands.not_now import NotNow
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
 from enforcer.storage.two_commands import both
 
-TIMEOUT_MS = sending.COMMAND_MS
 _SHORT_PAGE = 252  # devices before SPC-3 read only the low byte of the length
 _NO_UNIT = 0x1F  # peripheral device type
 _NOT_PASSED_ON = frozenset({errno.ENOTTY, errno.EOPNOTSUPP})

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from enforcer.linux import mountinfo
-from enforcer.linux.mountinfo import unescape as unescape
+from enforcer.linux.mountinfo import unescape
 from enforcer.model.escape import from_bytes
 from enforcer.model.files import cached_stat
 from enforcer.model.resource import DevNum

@@ -24,7 +24,6 @@ from enforcer.storage.paths import readable
 from enforcer.storage.vetoes import medium, reservation
 from enforcer.storage.vetoes.marks import Damaged
 
-COMMAND_MS = sending.COMMAND_MS
 TRIES = 8  # of what only a race makes fail
 SG_SCSI_RESET, _LUN_ONLY = 0x2284, 0x101  # SG_SCSI_RESET_DEVICE | SG_SCSI_RESET_NO_ESCALATE, include/scsi/sg.h
 _RESERVE_IN, _RESERVE_OUT = 0x5E, 0x5F

@@ -44,18 +44,16 @@ _libc = ctypes.CDLL(None, use_errno=True)
 _libc.syscall.restype = ctypes.c_long
 
 
-def resolve(
-    tid: int, source: bytes, *, proc: Path = Path("/proc"), may_wait: bool = True, may_block: bool = True
-) -> DevNum | None:
+def resolve(tid: int, source: bytes, *, proc: Path = Path("/proc"), may_wait: bool = True) -> DevNum | None:
     """The block device that ``source`` names for task ``tid``, or None if it names none that we can see.
 
     With ``may_wait`` false only what the kernel has cached is looked at. Raises BlockingIOError if that is not enough,
-    and nothing else. ``may_block`` is the name in 0.1.0, with which the answer is None instead.
+    and nothing else.
     """
     if not source or len(source) >= _PATH_MAX or b"\0" in source:
         return None
     try:
-        fd = _open(f"{proc}/{tid}", source, may_wait and may_block)
+        fd = _open(f"{proc}/{tid}", source, may_wait)
     except BlockingIOError:
         if not may_wait:
             raise

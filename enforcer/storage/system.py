@@ -28,7 +28,7 @@ from typing import TypeVar, cast
 
 from enforcer.linux.small_file import content
 from enforcer.model.files import cached_stat
-from enforcer.model.places import SYSTEM_PATHS as SYSTEM_PATHS
+from enforcer.model.places import SYSTEM_PATHS
 from enforcer.model.resource import DevNum
 from enforcer.storage import mounts, nodes
 from enforcer.storage.disk_access import DiskAccess

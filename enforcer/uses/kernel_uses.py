@@ -12,11 +12,12 @@ from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 
+from enforcer.linux.mountinfo import unescape
 from enforcer.model.escape import from_bytes
 from enforcer.model.plural import counted
 from enforcer.model.resource import DevNum
 from enforcer.storage import exports
-from enforcer.storage.mounts import split_options, swaps, unescape
+from enforcer.storage.mounts import split_options, swaps
 from enforcer.storage.sysfs import read_bytes
 from enforcer.uses import nfs_clients as nfs
 from enforcer.uses.stack import device_name

@@ -90,7 +90,8 @@ async def daemon(devices: list[str]) -> None:
     import signal
 
     from enforcer import settings
-    from enforcer.daemon.assembly import Start, put_together
+    from enforcer.daemon.assembly import put_together
+    from enforcer.daemon.core import Start
     from enforcer.daemon.tasks import Tasks
     from tools.rig.disks import Disks
     from tools.rig.uevents import Uevents

@@ -30,7 +30,7 @@ from lab_volumes import Shared, X, Y
 
 from enforcer import settings
 from enforcer.daemon import control
-from enforcer.daemon.assembly import Start
+from enforcer.daemon.core import Start
 from enforcer.kernel import abi
 from enforcer.model.lease import Claim, Granted, Holder, NodeRecord
 from enforcer.model.lease_names import resource_of

@@ -22,7 +22,7 @@ def daemon(file: str) -> None:
     from lab_deadlines import Deadlines
 
     from enforcer import settings
-    from enforcer.daemon.assembly import Start
+    from enforcer.daemon.core import Start
     from enforcer.daemon.service import Service
     from tools.rig.gate import FakeGate
 

@@ -26,7 +26,7 @@ from enforcer.cluster.kubernetes import looks, standing
 from enforcer.cluster.machine import Machine
 from enforcer.cluster.sanlock import client
 from enforcer.daemon import control
-from enforcer.daemon.assembly import Start
+from enforcer.daemon.core import Start
 from enforcer.daemon.rounds import reconcile
 from enforcer.daemon.service import Service
 from enforcer.keeper import duties

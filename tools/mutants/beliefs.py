@@ -28,8 +28,8 @@ MUTANTS = (
         "older-use-takes-no-lease",
         "A stack with which a node has booted gets its lease.",
         "enforcer/daemon/rounds/covered_uses.py",
-        "if uncounted and dev in unconfirmed:",
-        "if uncounted:",
+        "if not uncounted and (dev not in self._suspects or not await uses.used(dev)):",
+        "if uncounted or dev not in self._suspects or not await uses.used(dev):",
         f"{_STORY}[adopted-use]",
     ),
     Mutant(

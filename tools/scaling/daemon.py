@@ -21,7 +21,8 @@ from typing import Any
 from enforcer import settings
 from enforcer.cluster.identity import holder
 from enforcer.cluster.sqlite_store import SqliteStore
-from enforcer.daemon.assembly import Parts, Start, put_together
+from enforcer.daemon.assembly import Parts, put_together
+from enforcer.daemon.core import Start
 from enforcer.daemon.service import kept_for_good
 from enforcer.daemon.tasks import Tasks
 from enforcer.daemon.workers import Workers

@@ -30,7 +30,8 @@ from enforcer.cluster.etcd.http1 import Connection
 from enforcer.cluster.etcd.store import EtcdStore
 from enforcer.cluster.sanlock import area
 from enforcer.cluster.sanlock.store import SanlockStore
-from enforcer.daemon.assembly import Start, put_together
+from enforcer.daemon.assembly import put_together
+from enforcer.daemon.core import Start
 from enforcer.daemon.loop import Loop
 from enforcer.daemon.tasks import Tasks
 from enforcer.kernel import abi

@@ -98,7 +98,7 @@ class Gate(FakeGate):
         self._deliver()
 
     async def enforce(self, policy: Policy) -> None:
-        self.tables.configure(enforce=1, unknown_allow=policy.defaults.unknown is Implicit.ALLOW)
+        self.tables.configure(enforce=1, unknown_allow=policy.defaults.unknown is Implicit.PERMIT)
         self.enforces = True
         self._conditions.cue("start")
 

@@ -12,14 +12,12 @@ from collections.abc import Iterable, Iterator
 
 from enforcer.audit.unread import FOR_A_PEER, status
 from enforcer.audit.view import Record
-from enforcer.cli.arguments import VERBS
 from enforcer.cli.output import Output
 from enforcer.cli.viewer import choice, records
 from enforcer.cli.viewer.pager import paged
 from enforcer.model.errors import Exit, UsageError
 from enforcer.model.options import meant
 
-SUMMARY, EXAMPLE, arguments = VERBS["audit"]  # 0.1.0 had them here
 _VIEWS = {"summary": ("", 0, 0), "timeline": (" [LUN]", 0, 1), "ready": (" RULE", 1, 1)}  # what follows, how many words
 _OF_RECORDS = ("follow", "lines", "verify", "csv", "wide", "columns", "reverse", "grep")
 #: With each of these, the others would have no effect.

@@ -8,14 +8,11 @@ from dataclasses import asdict
 from pathlib import Path
 
 from enforcer import settings
-from enforcer.cli.arguments import VERBS
 from enforcer.cli.output import Output
 from enforcer.model.errors import Exit
 from enforcer.model.escape import for_terminal
 from enforcer.policy.document import LocatedErrors
 from enforcer.settings import membership
-
-SUMMARY, EXAMPLE, arguments = VERBS["config"]  # 0.1.0 had them here
 
 
 def run(options: Namespace, output: Output) -> int:

@@ -8,13 +8,10 @@ from dataclasses import asdict, replace
 
 from enforcer._control_client import Client
 from enforcer.cli import disk_checks, finding_lines, node_checks
-from enforcer.cli.arguments import VERBS
 from enforcer.cli.output import Output
 from enforcer.health import answers
 from enforcer.model.errors import EnforcerError, Exit, PrerequisiteMissing
 from enforcer.model.findings import Finding
-
-SUMMARY, EXAMPLE, arguments = VERBS["doctor"]  # 0.1.0 had them here
 
 
 def run(options: Namespace, output: Output) -> int:

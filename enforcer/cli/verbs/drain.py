@@ -25,7 +25,6 @@ from enforcer._control_client import Client
 from enforcer.audit.loose import mapping, mappings, text, texts
 from enforcer.cli import _kubelet_loops
 from enforcer.cli.advice import left_reservation
-from enforcer.cli.arguments import VERBS
 from enforcer.cli.output import Output
 from enforcer.linux import mountinfo
 from enforcer.model.errors import EnforcerError, Exit, UsageError
@@ -33,7 +32,6 @@ from enforcer.model.escape import for_terminal
 from enforcer.model.lease_names import name_of
 from enforcer.model.resource import ResourceId
 
-SUMMARY, EXAMPLE, arguments = VERBS["drain"]  # 0.1.0 had them here
 POLL_S = 0.3
 TRY_S = 1.0  # how long one umount is waited for before others have their turn
 _GIVE_UP_S = 20.0  # the daemon waits 15 s for the storage

@@ -15,7 +15,6 @@ from enforcer.audit.unread import status
 from enforcer.audit.view import Record
 from enforcer.audit.wanted import Wanted
 from enforcer.cli import words
-from enforcer.cli.arguments import VERBS
 from enforcer.cli.output import Output
 from enforcer.cli.viewer import choice, records
 from enforcer.cli.viewer._mount_points import MountPoints
@@ -23,7 +22,6 @@ from enforcer.linux.presence import exists
 from enforcer.model.errors import EnforcerError, Exit
 from enforcer.model.escape import for_terminal
 
-SUMMARY, EXAMPLE, arguments = VERBS["explain"]  # 0.1.0 had them here
 _MOST = 20  # events with one number
 
 

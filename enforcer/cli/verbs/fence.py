@@ -17,12 +17,10 @@ from enforcer._control_client import Client
 from enforcer.audit.loose import mapping, mappings, text, texts
 from enforcer.cli._doubt import doubt
 from enforcer.cli._recovery_arguments import _CONFIRM, _FENCE
-from enforcer.cli.arguments import VERBS
 from enforcer.cli.output import Output
 from enforcer.model.errors import EnforcerError, Exit, UsageError
 from enforcer.model.escape import for_terminal
 
-SUMMARY, EXAMPLE, arguments = VERBS["fence"]  # 0.1.0 had them here
 CONFIRM, RUN = _CONFIRM, _FENCE
 LONGEST_S = 5000.0  # the calls of an agent, and the end of a session: who is tired of waiting may go
 

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING
 from enforcer._control_client import Client
 from enforcer.audit.loose import mappings, number, text, texts
 from enforcer.audit.record import errno_name
-from enforcer.cli.arguments import VERBS
 from enforcer.cli.output import Output
 from enforcer.model.errors import EnforcerError, Exit, UsageError
 from enforcer.model.escape import for_terminal
@@ -26,8 +25,6 @@ from enforcer.model.options import meant
 from enforcer.model.plural import counted
 from enforcer.policy.fields import show_duration
 from enforcer.policy.words import spelling
-
-SUMMARY, EXAMPLE, arguments = VERBS["policy"]  # 0.1.0 had them here
 
 if TYPE_CHECKING:
     from enforcer.model.findings import Finding

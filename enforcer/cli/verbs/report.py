@@ -20,11 +20,12 @@ from pathlib import Path
 
 from enforcer import __version__, settings
 from enforcer.cli.output import Output
-from enforcer.cli.redaction import LEFT_OUT, Redaction
+from enforcer.cli.redaction import Redaction
 from enforcer.cli.report_parts import publishable
 from enforcer.linux.run import TimeoutExpired, run_unkilled
 from enforcer.model.errors import EnforcerError, Exit
 from enforcer.model.escape import for_terminal
+from enforcer.model.left_out import LEFT_OUT
 
 RECORDS = 200
 WITHIN_S = 120.0

@@ -11,12 +11,9 @@ import asyncio
 from argparse import Namespace
 from pathlib import Path
 
-from enforcer.cli.arguments import VERBS
 from enforcer.cli.output import Output
 from enforcer.model.errors import Exit
 from enforcer.model.escape import for_terminal
-
-SUMMARY, EXAMPLE, arguments = VERBS["sanlock"]  # 0.1.0 had them here
 
 
 def run(options: Namespace, output: Output) -> int:

@@ -9,7 +9,6 @@ from collections.abc import Mapping
 from enum import IntEnum
 
 from enforcer._control_client import Client
-from enforcer.cli.arguments import VERBS
 from enforcer.cli.output import Output
 from enforcer.model.errors import EnforcerError, Exit, NotRunning
 
@@ -17,7 +16,6 @@ TYPE_CHECKING = False  # typing itself would take a third of an interpreter's st
 if TYPE_CHECKING:
     from enforcer.cli.headline import Headline
 
-SUMMARY, EXAMPLE, arguments = VERBS["status"]  # 0.1.0 had them here
 _CHECK_LINES = 20
 
 
@@ -32,8 +30,8 @@ class _Check(IntEnum):
 
 def run(options: Namespace, output: Output) -> int:
     """Returns the exit code. Raises EnforcerError."""
-    cluster = getattr(options, "cluster", False)  # a caller of 0.3.0 does not pass these
-    if getattr(options, "check", False):
+    cluster = options.cluster
+    if options.check:
         return _check(options, output, cluster=cluster)
     try:
         data = _ask(options, cluster=cluster)
@@ -50,7 +48,7 @@ def run(options: Namespace, output: Output) -> int:
     if cluster:
         narrow.draw(output, [render.cell(first, first.style), *cluster_table.drawn(data)])
     else:
-        counters = getattr(options, "counters", False)  # a caller of 0.2.0 does not pass it
+        counters = options.counters
         narrow.draw(output, [render.cell(first, first.style), *render.status_grid(data, counters=counters)])
     return Exit.OK
 

@@ -18,11 +18,11 @@ MOST_LUNS = 8
 
 
 def run(options: Namespace, output: Output) -> int:
-    if getattr(options, "action", "") == "confirm":  # a caller of 0.3.0 need not pass it
+    if options.action == "confirm":
         from enforcer.cli import confirm_cluster
 
         return confirm_cluster.run(options, output)
-    if getattr(options, "action", "") == "new-session":
+    if options.action == "new-session":
         from enforcer.cli import new_session
 
         return new_session.run(options, output)

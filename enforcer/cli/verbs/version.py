@@ -7,11 +7,8 @@ import os
 from argparse import Namespace
 
 import enforcer
-from enforcer.cli.arguments import VERBS
 from enforcer.cli.output import Output
 from enforcer.model.errors import Exit
-
-SUMMARY, EXAMPLE, arguments = VERBS["version"]  # 0.1.0 had them here
 
 
 def run(options: Namespace, output: Output) -> int:

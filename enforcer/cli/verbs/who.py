@@ -13,13 +13,11 @@ from collections.abc import Mapping
 from enforcer._control_client import Client
 from enforcer.audit.loose import mapping, mappings, number, text, texts
 from enforcer.cli._doubt import doubt
-from enforcer.cli.arguments import VERBS
 from enforcer.cli.output import Output
 from enforcer.model.errors import EnforcerError, Exit
 from enforcer.model.escape import for_terminal
 from enforcer.model.plural import counted
 
-SUMMARY, EXAMPLE, arguments = VERBS["who"]  # 0.1.0 had them here
 WATCH_S = 25.0  # enforcerd looks at disks for up to a dozen seconds
 
 

@@ -27,15 +27,12 @@ from enforcer.audit import log_file
 from enforcer.audit.reading import Reading
 from enforcer.audit.unread import Unread, status
 from enforcer.audit.view import Record
-from enforcer.cli.arguments import VERBS
 from enforcer.cli.output import Output
 from enforcer.cli.viewer import choice
 from enforcer.linux import distribution
 from enforcer.linux.presence import exists
 from enforcer.model.errors import EnforcerError, Exit, NotRunning, PrerequisiteMissing, UsageError
 from enforcer.model.escape import PATH_LIMIT, for_terminal
-
-SUMMARY, EXAMPLE, arguments = VERBS["witness"]  # 0.1.0 had them here
 
 if TYPE_CHECKING:
     from types import FrameType

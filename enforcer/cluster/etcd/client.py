@@ -131,9 +131,6 @@ class EtcdCaller(Protocol):
         """Drop idle connections."""
 
 
-Caller = EtcdCaller  # programs import it by this name
-
-
 class EtcdClient:
     """Calls one etcd cluster through any of its members. Belongs to one event loop.
 

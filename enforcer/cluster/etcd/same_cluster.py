@@ -31,8 +31,7 @@ from typing import Any
 
 from enforcer.cluster.etcd.api import Etcd, get, get_written, if_modified_at, if_written_since, put, take_last_pages
 from enforcer.cluster.etcd.client import EtcdCaller, Json
-from enforcer.cluster.etcd.epochs import Epoch, Past, Sighting, compare, learnt, read_epoch
-from enforcer.cluster.etcd.epochs import KnownCluster as KnownCluster
+from enforcer.cluster.etcd.epochs import Epoch, KnownCluster, Past, Sighting, compare, learnt, read_epoch
 from enforcer.cluster.etcd.records import Layout
 from enforcer.linux import atomic_file, file_lock
 from enforcer.model._replace import replace

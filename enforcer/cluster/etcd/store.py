@@ -87,8 +87,7 @@ from enforcer.cluster.etcd.rosters import EtcdRosters
 from enforcer.cluster.etcd.same_cluster import SameCluster
 from enforcer.cluster.etcd.snapshots import Overview, Snapshot, Snapshots
 from enforcer.cluster.retiring import check_retire
-from enforcer.cluster.session import NO_SESSION as NO_SESSION
-from enforcer.cluster.session import SessionFacts
+from enforcer.cluster.session import NO_SESSION, SessionFacts
 from enforcer.cluster.sure_tokens import SureTokens
 from enforcer.model._replace import replace
 from enforcer.model.clean_release import CleanRelease

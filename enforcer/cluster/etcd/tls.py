@@ -26,9 +26,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from shlex import quote
 
-from enforcer.cluster._certificates import Validity as Validity
-from enforcer.cluster._certificates import of_bundle, of_chain
-from enforcer.cluster._certificates import validity as validity
+from enforcer.cluster._certificates import Validity, of_bundle, of_chain
 from enforcer.linux.descriptors import memfd_create
 from enforcer.model.errors import StoreUnavailable
 

@@ -312,6 +312,3 @@ class Peer:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(END_S):
                 await process.wait()
-
-
-__all__ = ["Peer"]

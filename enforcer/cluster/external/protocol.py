@@ -60,9 +60,6 @@ class StoreState:
     last: Turns
 
 
-State = StoreState  # programs import it by this name
-
-
 def request(number: int, call: str, body: Json, schema: int = SCHEMA) -> bytes:
     """One line. Raises Nonsense if it is longer than a peer has to read."""
     line = to_json({"schema": schema, "id": number, "call": call, **body}).encode() + b"\n"

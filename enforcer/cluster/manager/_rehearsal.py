@@ -15,7 +15,8 @@ from enforcer.cluster.manager._named_devices import NamedDevices, volume_at
 from enforcer.cluster.manager.corosync import Votes
 from enforcer.cluster.manager.pacemaker_caller import Caller
 from enforcer.cluster.manager.pacemaker_configuration import Configuration, Managed
-from enforcer.cluster.manager.pacemaker_rules import Picture, decide
+from enforcer.cluster.manager.pacemaker_resources import Picture
+from enforcer.cluster.manager.pacemaker_rules import decide
 from enforcer.cluster.manager.pacemaker_state import ClusterState, Running, ignores_quorum
 from enforcer.cluster.view import Opinion, Site, Stance, Tool, Use
 from enforcer.model.resource import Device, DevNum, UseKind

@@ -24,15 +24,11 @@ from enforcer.cluster.manager._node_uses import Attribute
 from enforcer.cluster.manager._published_uses import MayBeOver, PublishedUses
 from enforcer.cluster.manager.corosync import Corosync, Votes
 from enforcer.cluster.manager.pacemaker_caller import NOBODY, STARTS, STOPS, Caller, caller
+from enforcer.cluster.manager.pacemaker_configuration import Configuration, Managed, read_configuration
 from enforcer.cluster.manager.pacemaker_fencing import FenceDevices, read_fence_devices
-from enforcer.cluster.manager.pacemaker_state import (
-    ClusterState,
-    Configuration,
-    Managed,
-    Unreadable,
-    read_configuration,
-    read_state,
-)
+from enforcer.cluster.manager.pacemaker_resources import Picture
+from enforcer.cluster.manager.pacemaker_state import ClusterState, read_state
+from enforcer.cluster.manager.pacemaker_xml import Unreadable
 from enforcer.cluster.view import ClusterView, Fencing, Health, Opinion, Quorum, Site, Stance, Tool, Use
 from enforcer.linux import distribution, run_async
 from enforcer.model import request_clock
@@ -170,7 +166,7 @@ class PacemakerView:
         use = await self._with_group(use, configuration)
         of_group = not use.leased and any(alias.startswith("vg:") for alias in use.aliases)
         active = await asyncio.to_thread(self._active_groups) if of_group else frozenset[str]()
-        picture = rules.Picture(votes, state, configuration, sites.get, self._lease_store, who, active)
+        picture = Picture(votes, state, configuration, sites.get, self._lease_store, who, active)
         members = tuple(member.name for member in state.members)
         opinion = rules.decide(picture, use)
         if not self._lease_store:
@@ -200,7 +196,7 @@ class PacemakerView:
             votes, state, configuration, _ = await self._look()
         except StoreUnavailable as error:
             return Health(Quorum.UNKNOWN, f"pacemaker: UNKNOWN, guarded devices are refused: {error}")
-        picture = rules.Picture(votes, state, configuration, lambda path: None, self._lease_store)
+        picture = Picture(votes, state, configuration, lambda path: None, self._lease_store)
         me = picture.me
         here = rules.membership(picture, me) if me is not None else rules.decide(picture, Use(None, ()))
         trouble = here or rules.unproven(picture)
@@ -259,7 +255,7 @@ async def peers_for_agent(view: ClusterView, tid: int) -> frozenset[str]:
         return frozenset()
     with contextlib.suppress(StoreUnavailable):
         if await view._corosync.votes() == last[0]:
-            return rules.present_peers(rules.Picture(*last[:3], lambda path: None, view._lease_store))
+            return rules.present_peers(Picture(*last[:3], lambda path: None, view._lease_store))
     return frozenset()
 
 

@@ -23,7 +23,7 @@ from dataclasses import replace
 
 from enforcer.cluster.manager import _local_work
 from enforcer.cluster.manager import pacemaker_resources as resources
-from enforcer.cluster.manager.pacemaker_resources import Picture as Picture  # its older place
+from enforcer.cluster.manager.pacemaker_resources import Picture
 from enforcer.cluster.manager.pacemaker_state import ClusterState, Member, ignores_quorum
 from enforcer.cluster.view import Opinion, Stance, Use
 

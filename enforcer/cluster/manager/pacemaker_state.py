@@ -21,12 +21,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from enforcer.cluster.manager.pacemaker_configuration import (
-    Configuration as Configuration,  # its older place
-)
-from enforcer.cluster.manager.pacemaker_configuration import Managed as Managed
-from enforcer.cluster.manager.pacemaker_configuration import read_configuration as read_configuration
-from enforcer.cluster.manager.pacemaker_xml import Unreadable as Unreadable
+from enforcer.cluster.manager.pacemaker_xml import Unreadable
 from enforcer.cluster.manager.pacemaker_xml import child as _child
 from enforcer.cluster.manager.pacemaker_xml import parse as _parse
 from enforcer.cluster.manager.pacemaker_xml import truth as _truth

@@ -52,8 +52,8 @@ from enforcer.cluster.retiring import check_retire
 from enforcer.cluster.sanlock import records as sanlock_records
 from enforcer.cluster.sanlock import states as node_states
 from enforcer.cluster.sanlock._disk import Disk
-from enforcer.cluster.sanlock._joining import POLL_S, Joining
-from enforcer.cluster.sanlock._lock import ASK_AGAIN_S, FIRST_PAUSE_S, MOST_PAUSE_S, STATUS, Lock, late
+from enforcer.cluster.sanlock._joining import Joining
+from enforcer.cluster.sanlock._lock import FIRST_PAUSE_S, STATUS, Lock, late
 from enforcer.cluster.sanlock._paths import Paths
 from enforcer.cluster.sanlock._queue import Queue
 from enforcer.cluster.sanlock.area import Image, WrongLeader
@@ -69,7 +69,6 @@ from enforcer.model.lease_names import is_name
 from enforcer.model.request_clock import wait_s
 from enforcer.model.resource import Mode, ResourceId
 
-__all__ = ["ASK_AGAIN_S", "CALL_S", "FIRST_PAUSE_S", "GIVE_BACK_S", "HOSTS_S", "MOST_PAUSE_S", "POLL_S", "SanlockStore"]
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 

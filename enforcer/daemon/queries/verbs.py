@@ -9,7 +9,6 @@ from dataclasses import replace
 from enforcer.cluster.store import LeaseStore, look, look_nearby
 from enforcer.cluster.view import ClusterView
 from enforcer.daemon.control import Answer
-from enforcer.daemon.fencing.fence_verbs import FenceVerbs as FenceVerbs  # its place in 0.2.0
 from enforcer.daemon.queries.own_devices import OwnDevices, _Places, by_lun
 from enforcer.daemon.reporting import report
 from enforcer.daemon.reporting.report import Disagreement

@@ -8,7 +8,7 @@ A local disk that ceases to be guarded gives its lease back, also while it is in
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 
 from enforcer.cluster.store import Telling
@@ -76,11 +76,8 @@ class CoveredUses:
             if known is not None and known.guarding.guarded and not self._devices.table.covering(known.device):
                 self._leases.uses.write_off_closed(dev)
 
-    async def cover(self, unconfirmed: Container[DevNum] = ()) -> bool:
-        """Look once at every device that may be in use. False if one stays in use without a lease.
-
-        An ``unconfirmed`` use keeps a lease that is held. It takes none and is no conflict, because it may be over.
-        """
+    async def cover(self) -> bool:
+        """Look once at every device that may be in use. False if one stays in use without a lease."""
         if self._writers is not None:
             await self._writers.round(self._suspects)
         self._conflicts.begin(StackNames(self._devices.known))
@@ -105,8 +102,6 @@ class CoveredUses:
                 uses.write_off_closed(dev)
                 if not uncounted and (dev not in self._suspects or not await uses.used(dev)):
                     continue  # perhaps it just ends: looked at again in the next round
-                if uncounted and dev in unconfirmed:
-                    continue
                 if not self.has_asked and self._pools is not None:
                     await self._pools.find_members()
                 self.has_asked = True

@@ -13,10 +13,7 @@ from functools import lru_cache
 from shlex import quote
 
 from enforcer.model.escape import from_bytes
-from enforcer.storage.lvm.label import MAX_AREAS as MAX_AREAS
 from enforcer.storage.lvm.label import areas, slots
-from enforcer.storage.lvm.label import crc as crc
-from enforcer.storage.lvm.label import volume_uuid as volume_uuid
 from enforcer.storage.vetoes.marks import Damaged, Mark, Read
 
 LAYER = "lvm-system-id"

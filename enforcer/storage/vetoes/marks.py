@@ -125,6 +125,3 @@ def _unknown(mark: Mark, facts: MarkOwners) -> str:
     if fact is not None:
         return f"that is newer than what is known of {mark.owner}: {fact.why}"
     return f"nothing says that {mark.owner or 'its owner'} was fenced or has let go"
-
-
-Facts = MarkOwners  # the name in 0.1.0

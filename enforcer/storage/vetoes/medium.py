@@ -24,7 +24,6 @@ from enforcer.storage.initiators import of_host
 from enforcer.storage.paths import readable
 from enforcer.storage.vetoes.reservation import THIS_NODE, PersistentReserveIn, Registrant, answer_to
 
-SgIo = sending.SgIo  # its place until 0.5.0
 ANSWER_BYTES: Final = 8192
 _FLUSH = struct.pack(">B6xHx", 0x35, 1)  # SYNCHRONIZE CACHE(10) of one block
 

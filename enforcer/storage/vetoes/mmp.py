@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import struct
 
-from enforcer.linux._crc32c import crc32c as crc32c
+from enforcer.linux._crc32c import crc32c
 from enforcer.model.escape import from_bytes
 from enforcer.storage.vetoes.marks import ANY_DEVICE, Damaged, Mark, Read
 

@@ -205,6 +205,3 @@ def _body(data: bytes) -> bytes:
     if len(data) < 8 + length:
         raise Damaged("an answer to PERSISTENT RESERVE IN is cut short", data)
     return data[8 : 8 + length]
-
-
-Action = PersistentReserveIn  # the name in 0.1.0

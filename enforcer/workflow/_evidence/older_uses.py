@@ -110,12 +110,6 @@ class OlderUses:
         """Tell whether the kernel shows a device that may have an older use as open for its own sake."""
         return any(self.may_write(dev) and self.is_open_for_itself(dev) for dev in devices)
 
-    def any_hidden(self, devices: Iterable[DevNum]) -> bool:
-        """Tell whether one of them is unknown. Programs for 0.5.0 call it, as they do ``may_be_used``."""
-        return any(self.state(dev) is State.UNKNOWN for dev in devices)
-
-    may_be_used = may_write
-
     # -- reports -------------------------------------------------------------------------------------------------------
 
     def seen(self, dev: DevNum, use: Use, at_ns: int) -> None:

@@ -91,11 +91,6 @@ class DeviceUses:
             return True  # the kernel cannot be asked
         return any(self.older.state(dev) in (State.UNKNOWN, State.SEEN) for dev in devices)
 
-    def any_noted(self, devices: Iterable[DevNum]) -> bool:
-        """Tell whether an uncounted use of one of them is known."""
-        known = self._catalogue.known
-        return any(dev in known and known[dev].device.in_use for dev in devices)
-
     def lost(self) -> list[DevNum]:
         """Devices whose LUN nobody can tell, and which may be what a lease from before this daemon is for.
 

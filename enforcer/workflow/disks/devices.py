@@ -35,9 +35,7 @@ from enforcer.workflow.disks.new_maps import NewMaps
 from enforcer.workflow.disks.other_names import OtherNames
 from enforcer.workflow.disks.other_nodes import OtherNodes
 from enforcer.workflow.disks.publication import Publication
-from enforcer.workflow.disks.scanner import LOOKS, TRIES, Scanner
-
-__all__ = ["LOOKS", "TRIES", "Devices"]
+from enforcer.workflow.disks.scanner import Scanner
 
 T = TypeVar("T")
 

@@ -37,7 +37,6 @@ class PoolMember:
     asker: Asker | None = None
     labelled: frozenset[Pool] | None = None  # what its label said when the driver had it
     path: bytes = b""  # by which an imported pool lists it; then ZFS may open it again at any time
-    over_ns: int = 0  # not used; programs of 0.3.0 may pass it
 
     @property
     def keeps_own_lease(self) -> bool:

@@ -7,7 +7,7 @@ import asyncio
 import logging
 
 from enforcer.model.clock import boot_ns
-from enforcer.model.resource import DevNum, ResourceId
+from enforcer.model.resource import ResourceId
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.workflow._evidence.older_uses import State
 from enforcer.workflow._evidence.scans import Scan, Scans
@@ -29,7 +29,6 @@ class UncountedUses:
         self._older.begin(disks.is_open)
         self._scans = Scans(self._older, counts, devices.use_of)
         self.wanted = True
-        self.unconfirmed: frozenset[DevNum] = frozenset()  # for programs of 0.5.0: no such finding is noted any more
 
     def look_again(self) -> None:
         """There may be such uses that nobody has looked for, or one of them may have ended."""

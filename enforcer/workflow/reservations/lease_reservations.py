@@ -40,11 +40,9 @@ from enforcer.workflow.reservations._named import is_named
 from enforcer.workflow.reservations._withdrawal import withdraw
 from enforcer.workflow.reservations.fitness import Fitness, shut_out_by
 from enforcer.workflow.reservations.joining import DEPOSED, IN_USE, End, Goal, Step
-from enforcer.workflow.reservations.lun_ports import ABORT_S, LOOK_S, MOVE_S, UNANSWERED, LunPorts, why
+from enforcer.workflow.reservations.lun_ports import ABORT_S, LunPorts, why
 from enforcer.workflow.reservations.map_paths import MapPaths
-from enforcer.workflow.reservations.membership import TRIES, Membership
-
-__all__ = ["IN_USE", "LAYER", "LOOK_S", "MOVE_S", "TRIES", "UNANSWERED", "Reservations", "not_evicted"]
+from enforcer.workflow.reservations.membership import Membership
 
 log = logging.getLogger(__name__)
 LAYER = "scsi-pr"

@@ -21,7 +21,8 @@ from enforcer import settings
 from enforcer.cli import main, new_session
 from enforcer.client import Client, ClientError
 from enforcer.cluster.identity import read_session
-from enforcer.daemon.assembly import Start, put_together
+from enforcer.daemon.assembly import put_together
+from enforcer.daemon.core import Start
 from enforcer.daemon.tasks import Tasks
 from enforcer.health import own
 from enforcer.keeper.duties import Keeper

@@ -20,7 +20,8 @@ from enforcer.cluster.etcd.client import EtcdClient
 from enforcer.cluster.etcd.records import Layout
 from enforcer.cluster.etcd.session import EtcdSession
 from enforcer.cluster.identity import holder, write_session
-from enforcer.daemon.assembly import Start, put_together
+from enforcer.daemon.assembly import put_together
+from enforcer.daemon.core import Start
 from enforcer.daemon.rounds.reconcile import Reconciler
 from enforcer.daemon.tasks import Tasks
 from enforcer.kernel import abi

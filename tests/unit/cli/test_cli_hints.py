@@ -8,7 +8,8 @@ import re
 
 from cli_samples import ROOT
 
-from enforcer.cli.main import VERBS, parser
+from enforcer.cli.arguments import VERBS
+from enforcer.cli.main import parser
 
 COMMAND = re.compile(rf"(?<![\w/.-])enforcer ((?:{'|'.join(VERBS)})(?![\w:])[^;,\"\n&>#|()]*)")
 

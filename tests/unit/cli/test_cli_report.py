@@ -11,9 +11,10 @@ from hypothesis import strategies as st
 from lab_day import REPLIES, answer, enforcer, log_of, records
 
 from enforcer import __version__
-from enforcer.cli.redaction import LEFT_OUT, Redaction
+from enforcer.cli.redaction import Redaction
 from enforcer.cli.verbs import report
 from enforcer.cli.verbs.report import _toml
+from enforcer.model.left_out import LEFT_OUT
 
 SETTINGS = """
 [store]

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import trustme
 
-from enforcer.cluster.etcd.tls import validity
+from enforcer.cluster._certificates import validity
 
 
 def test_the_dates_of_certificates_are_read(tmp_path: Path) -> None:

@@ -13,7 +13,8 @@ from enforcer.cluster.manager._obstacles import obstacles
 from enforcer.cluster.manager.corosync import Votes
 from enforcer.cluster.manager.pacemaker_caller import NOBODY, Caller
 from enforcer.cluster.manager.pacemaker_configuration import read_configuration
-from enforcer.cluster.manager.pacemaker_rules import Picture, decide
+from enforcer.cluster.manager.pacemaker_resources import Picture
+from enforcer.cluster.manager.pacemaker_rules import decide
 from enforcer.cluster.manager.pacemaker_state import ClusterState, Member, Running
 from enforcer.cluster.view import Site, Stance, Tool, Use
 from enforcer.model.resource import DevNum, ResourceId, UseKind

@@ -13,8 +13,10 @@ from test_pacemaker_view import HEALTHY, Cluster
 from test_pacemaker_view import cluster as cluster
 
 from enforcer.cluster.manager.corosync import Votes
-from enforcer.cluster.manager.pacemaker_rules import Picture, decide, is_quorum_waived, membership
-from enforcer.cluster.manager.pacemaker_state import ignores_quorum, read_configuration, read_state
+from enforcer.cluster.manager.pacemaker_configuration import read_configuration
+from enforcer.cluster.manager.pacemaker_resources import Picture
+from enforcer.cluster.manager.pacemaker_rules import decide, is_quorum_waived, membership
+from enforcer.cluster.manager.pacemaker_state import ignores_quorum, read_state
 from enforcer.cluster.view import Fencing, Quorum, Stance
 
 ALONE = Votes(1, quorate=False, two_node=False, total=1, expected=2)

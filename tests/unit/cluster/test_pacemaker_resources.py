@@ -9,9 +9,9 @@ import pytest
 from test_pacemaker_rules import DISK, LUN, ON_PART, VOLUME, WHOLE, having, member, running, with_fs
 
 from enforcer.cluster.manager.pacemaker_caller import Caller
+from enforcer.cluster.manager.pacemaker_configuration import Configuration, Managed
 from enforcer.cluster.manager.pacemaker_resources import Picture
 from enforcer.cluster.manager.pacemaker_rules import decide
-from enforcer.cluster.manager.pacemaker_state import Configuration, Managed
 from enforcer.cluster.view import Opinion, Stance, Use
 from enforcer.model.resource import UseKind
 

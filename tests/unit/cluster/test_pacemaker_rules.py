@@ -10,8 +10,10 @@ from typing import Any
 import pytest
 
 from enforcer.cluster.manager.corosync import Votes
-from enforcer.cluster.manager.pacemaker_rules import Picture, decide
-from enforcer.cluster.manager.pacemaker_state import ClusterState, Configuration, Managed, Member, Running
+from enforcer.cluster.manager.pacemaker_configuration import Configuration, Managed
+from enforcer.cluster.manager.pacemaker_resources import Picture
+from enforcer.cluster.manager.pacemaker_rules import decide
+from enforcer.cluster.manager.pacemaker_state import ClusterState, Member, Running
 from enforcer.cluster.view import Fencing, Opinion, Site, Stance, Use
 from enforcer.model.resource import DevNum, ResourceId, UseKind
 

@@ -9,7 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from enforcer.cluster.manager.pacemaker_state import Unreadable, instant, read_state
+from enforcer.cluster.manager.pacemaker_state import instant, read_state
+from enforcer.cluster.manager.pacemaker_xml import Unreadable
 
 NODE = (
     '<node name="ha{n}" id="{n}" online="true" standby="false" standby_onfail="false" maintenance="false" '

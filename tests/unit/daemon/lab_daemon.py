@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Any, cast
 
 from enforcer import settings
-from enforcer.daemon.assembly import Parts, Start, put_together
+from enforcer.daemon.assembly import Parts, put_together
+from enforcer.daemon.core import Start
 from enforcer.daemon.tasks import Tasks
 from tools.rig.gate import FakeGate
 

@@ -27,7 +27,8 @@ from enforcer.cluster.identity import write_session
 from enforcer.cluster.keeper_state import read_state, write_state
 from enforcer.cluster.session import SessionFacts
 from enforcer.daemon import files
-from enforcer.daemon.assembly import Start, put_together
+from enforcer.daemon.assembly import put_together
+from enforcer.daemon.core import Start
 from enforcer.daemon.tasks import Tasks
 from enforcer.health import own
 from enforcer.keeper.duties import Keeper

@@ -25,7 +25,8 @@ from enforcer._planning import this_node
 from enforcer.cli import _hold, arguments, main
 from enforcer.cluster.sqlite_store import SqliteStore
 from enforcer.daemon import control, core
-from enforcer.daemon.assembly import Start, put_together
+from enforcer.daemon.assembly import put_together
+from enforcer.daemon.core import Start
 from enforcer.daemon.tasks import Tasks
 from enforcer.model.lease import Holder, NodeRecord
 from enforcer.model.resource import DevNum

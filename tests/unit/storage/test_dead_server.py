@@ -31,7 +31,6 @@ import os
 from enforcer.model.files import cached_stat
 from enforcer.storage import nodes, sources
 behind, here = os.fsencode(dead / "disk"), os.getpid()
-assert sources.resolve(here, behind, may_block=False) is None
 try:
     sources.resolve(here, behind, may_wait=False)
 except BlockingIOError:

@@ -15,6 +15,7 @@ from veto_disks import Image
 from veto_marks import HERE, MIB, anything, bounded, only, owners, seen
 
 from enforcer.storage.disk_access import OpenDisk
+from enforcer.storage.lvm.label import crc
 from enforcer.storage.vetoes import lvm, medium, mmp, ocfs2, reservation, sanlock
 from enforcer.storage.vetoes.look import look
 from enforcer.storage.vetoes.marks import Damaged
@@ -28,8 +29,8 @@ MDA_AT = PV.find(b" LVM2 x[5A%r0N*>") - 4
 
 
 def signed(disk: Image) -> Image:
-    disk.poke(512 + 16, struct.pack("<I", lvm.crc(disk.peek(512 + 20, 492))))
-    return disk.poke(MDA_AT, struct.pack("<I", lvm.crc(disk.peek(MDA_AT + 4, 508))))
+    disk.poke(512 + 16, struct.pack("<I", crc(disk.peek(512 + 20, 492))))
+    return disk.poke(MDA_AT, struct.pack("<I", crc(disk.peek(MDA_AT + 4, 508))))
 
 
 def rewritten(text: bytes, *, at: int = 4096) -> Image:

@@ -24,7 +24,8 @@ from enforcer.model.lease import Claim, Denied, Guarantee, Holder, Lease
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId
 from enforcer.model.roster import Boot, Member, boot_of
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
-from enforcer.workflow.reservations.lease_reservations import MOVE_S, Reservations
+from enforcer.workflow.reservations.lease_reservations import Reservations
+from enforcer.workflow.reservations.lun_ports import MOVE_S
 from enforcer.workflow.reservations.watch import Watch
 from tools.rig.array import Array, NvmePath, ScsiPath
 from tools.rig.disks import LabDisks

@@ -61,7 +61,7 @@ def test_a_guarded_companion_of_a_free_device(court: Court) -> None:
 
 def test_the_strictest_rule_decides(court: Court) -> None:
     hard = Rule(
-        "hard", frozenset({UseKind.MOUNT}), match=Match(device=("wwn-a*",)), verdict=Wants.DENY, errno=errno.EPERM
+        "hard", frozenset({UseKind.MOUNT}), match=Match(device=("wwn-a*",)), verdict=Wants.REFUSE, errno=errno.EPERM
     )
     court.rules(hard, replace(SAN, mode=RuleMode.AUDIT))
     court.beside = Companions((PART,))

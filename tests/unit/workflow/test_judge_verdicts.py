@@ -155,7 +155,7 @@ def test_audit_reports_and_lets_pass(court: Court) -> None:
 
 
 def test_a_rule_that_denies_asks_no_store(court: Court) -> None:
-    court.rules(replace(SAN, verdict=Wants.DENY, errno=errno.EPERM))
+    court.rules(replace(SAN, verdict=Wants.REFUSE, errno=errno.EPERM))
     _, verdict = court.judge(entry())
     assert refuses(verdict, errno.EPERM) and verdict.source is Source.POLICY and court.node.store.calls == []
 
@@ -278,7 +278,7 @@ def test_at_the_deadline_nothing_is_recorded_of_what_was_found_half(
 
 
 def test_the_daemons_own_test_is_answered_before_any_other_stage(court: Court) -> None:
-    court.rules(replace(SAN, verdict=Wants.DENY))
+    court.rules(replace(SAN, verdict=Wants.REFUSE))
     intent, verdict = court.judge(mount(fstype=self_test.FSTYPE))
     assert refuses(verdict, self_test.ERRNO) and not verdict.final and intent.device is None
 

@@ -220,5 +220,5 @@ def test_only_the_exclusive_read_of_multipath_passes_beside_a_holder(node):
     assert (probe.effect, probe.commands_only, probe.token) == (Effect.PERMIT, True, 0)
     assert refuses(verdict_for(court, "/usr/sbin/multipath", AskFlag.EXCLUSIVE))
     assert refuses(verdict_for(court, "/usr/sbin/mke2fs", READ))
-    court.rules(replace(SAN, verdict=RuleVerdict.DENY))
+    court.rules(replace(SAN, verdict=RuleVerdict.REFUSE))
     assert refuses(verdict_for(court, "/usr/sbin/multipath", READ))

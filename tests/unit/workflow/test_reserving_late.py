@@ -15,7 +15,7 @@ from lab_waiting import HANG_S, pass_s, until
 from enforcer.storage.reservations import new_key
 from enforcer.workflow.disks.lun_commands import Commands
 from enforcer.workflow.disks.reserved_luns import FILE
-from enforcer.workflow.reservations.lease_reservations import LOOK_S, UNANSWERED
+from enforcer.workflow.reservations.lun_ports import LOOK_S, UNANSWERED
 from tools.rig.array import WE
 
 

@@ -23,7 +23,7 @@ from unittest import mock
 
 from enforcer import settings
 from enforcer.cli import main as cli
-from enforcer.daemon.assembly import Start
+from enforcer.daemon.core import Start
 from enforcer.daemon.service import Service
 from enforcer.keeper.duties import Keeper
 from enforcer.kernel import abi
