@@ -33,7 +33,7 @@ KUBERNETES_POLICY = _POLICY / "70-kubernetes.toml.example"  # only "setup --kube
 # These run before the package may be mounted.
 _COPIED = (
     *("install/generator.py", "install/drop_ins.py", "install/ungated.py", "install/mount_points.py"),
-    *("install/crash_kernel.py", "_next_boot/tables.py", "_next_boot/note.py"),
+    *("install/crash_kernel.py", "_next_boot/tables.py", "_next_boot/note.py", "_next_boot/units.py"),
 )
 _BESIDE_UNITS = {
     "upcall-mount.conf": f"{UNITS}/run-enforcer-upcall-served.mount.d/10-enforcer.conf",
@@ -43,8 +43,10 @@ _BESIDE_UNITS = {
 }
 _SLEEPS = ("suspend", "hibernate", "hybrid-sleep", "suspend-then-hibernate")
 _DRACUT = "/usr/lib/dracut/modules.d/90enforcer-hold"
+_BOOT_STAGES = ("local-top", "local-block", "init-bottom")  # initramfs-tools ignores a script that a hook writes
 _OF_HOLD = {
     "hold": "/usr/lib/enforcer/hold",
+    "image": "/usr/lib/enforcer/image",
     "64-enforcer-hold.rules": "/usr/lib/udev/rules.d/64-enforcer-hold.rules",
     "98-enforcer-hold.rules": "/usr/lib/udev/rules.d/98-enforcer-hold.rules",
     "initramfs-tools-hook": "/usr/share/initramfs-tools/hooks/enforcer-hold",
@@ -69,9 +71,10 @@ def shipped(prefix: Path) -> dict[str, File]:
 
     systemd = sorted((_SOURCES / "tools/shipped/systemd").iterdir())
     pages = sorted((_SOURCES / "docs/man").iterdir())
+    boot_script = filled(_SOURCES / "tools/shipped/hold/initramfs-tools-script", 0o755)
     return {
         "/usr/lib/enforcer/policy.d/90-default.toml": filled(_POLICY / "90-default.toml"),
-        **{f"{UNITS}/{unit.name}": filled(unit) for unit in systemd if unit.suffix in (".service", ".timer")},
+        **{f"{UNITS}/{unit.name}": filled(unit) for unit in systemd if unit.suffix in (".service", ".timer", ".path")},
         **{_BESIDE_UNITS[each.name]: filled(each) for each in systemd if each.name in _BESIDE_UNITS},
         "/usr/lib/enforcer/start": filled(_SOURCES / "tools/shipped/systemd/start", 0o755),
         "/usr/lib/enforcer/sleep": filled(_SOURCES / "tools/shipped/systemd/sleep", 0o755),
@@ -85,6 +88,7 @@ def shipped(prefix: Path) -> dict[str, File]:
             path: filled(_SOURCES / "tools/shipped/hold" / name, 0o644 if name.endswith(".rules") else 0o755)
             for name, path in _OF_HOLD.items()
         },
+        **{f"/usr/share/initramfs-tools/scripts/{stage}/enforcer-hold": boot_script for stage in _BOOT_STAGES},
         MANIFEST: filled(_SOURCES / "tools/shipped/kubernetes/mount-enforcer.yaml"),
         "/usr/lib/ocf/resource.d/enforcer/lease": filled(_SOURCES / "tools/shipped/ocf/lease", 0o755),
         **{f"/usr/share/man/man{page.suffix[1:]}/{page.name}": filled(page) for page in pages},

@@ -12,7 +12,7 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
-from tools.lab import debian, initramfs
+from tools.lab import debian, initramfs, kernels
 from tools.lab.images import ImageError
 from tools.lab.kernels import Kernel
 
@@ -39,7 +39,10 @@ SETTINGS = {
     f"{_DRACUT_MODULE}/last.sh": _LAST_SCRIPT,
     f"{_DRACUT_MODULE}/module-setup.sh": 'install() { inst uname; inst_hook pre-pivot 99 "$moddir/last.sh"; }\n',
 }
-_TOOLS = {"initramfs-tools": 'mkinitramfs -o /made "$1"', "dracut": 'dracut -q /made "$1"'}
+LAST_LIST = "/var/lib/enforcer/system-stacks"  # the hold's hooks use it where they find no devices, as here
+_MKINITRAMFS = 'mkinitramfs -o /made "$1"'
+_TOOLS = {"initramfs-tools": _MKINITRAMFS, "zfs-initramfs": _MKINITRAMFS, "dracut": 'dracut -q /made "$1"'}
+_ZFS_SCRIPT = "usr/share/initramfs-tools/scripts/local-top/zfs"
 _BUILD = """
 mkdir low top root
 if [ -d "$lower" ]; then mount --bind "$lower" low; else mount -o loop,ro,noload "$lower" low; fi
@@ -55,13 +58,30 @@ cp root/made .
 """
 
 
+def zfs_initramfs() -> Path:
+    """Return a directory with the files of Debian's zfs-initramfs and zfsutils-linux. Raises KernelError."""
+    tree = kernels.cache_dir() / "zfs-initramfs"
+    with kernels.locked(tree.with_suffix(".lock"), "zfs-initramfs: another run unpacks it, waiting"):
+        if not (tree / _ZFS_SCRIPT).exists():
+            tree.mkdir(exist_ok=True)
+            with tempfile.TemporaryDirectory() as place:
+                apt = kernels.Apt(Path(place, "apt"), ("trixie",), components=("contrib",))
+                apt.update()
+                for package in ("zfsutils-linux", "zfs-initramfs"):
+                    apt.unpack(package, tree)
+    return tree
+
+
 def build(
     lower: Path, kernel: Kernel, tool: str, files: Mapping[str, str], archive: bytes = b"", before: str = ""
 ) -> bytes:
     """Run a tool on the host, in an image or a directory with more ``files``, and those of a tar ``archive``.
 
-    ``before`` is a script that runs there first. Raises ImageError.
+    ``before`` is a script that runs there first. The tool "zfs-initramfs" is initramfs-tools with that package's
+    script which activates all volume groups. Raises ImageError, KernelError.
     """
+    if tool == "zfs-initramfs":
+        files = {f"/{_ZFS_SCRIPT}": (zfs_initramfs() / _ZFS_SCRIPT).read_text(), **files}
     with tempfile.TemporaryDirectory() as place:
         for path, text in {**SETTINGS, **files}.items():
             file = Path(place, f"files{path}")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import gzip
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
@@ -25,11 +25,14 @@ PACKAGES = (
     *("lvm2", "mdadm", "thin-provisioning-tools", "initramfs-tools", "busybox", "dracut-core"),
     *("multipath-tools", "multipath-tools-boot", "cryptsetup", "systemd-cryptsetup", "bcache-tools", "zstd"),
 )
+# The hook finds no devices on the host, and so takes the last list of the system's stacks. That is the guest's.
 _OF_INITRAMFS = """
-cd /; tar -cf /run/files.tar --ignore-failed-read etc/udev etc/lvm etc/mdadm etc/multipath* etc/fstab etc/crypttab \
-    etc/dracut* $(dpkg -L mount-enforcer | grep -E 'hold(\\.rules|\\.sh|/module-setup\\.sh)?$' | cut -c 2-) 2> /dev/null
+cd /; ours=$(dpkg -L mount-enforcer | grep -E '(hold(\\.rules|\\.sh|/module-setup\\.sh)?|enforcer/image)$' | cut -c 2-)
+tar -cf /run/files.tar --ignore-failed-read etc/udev etc/lvm etc/mdadm etc/multipath* etc/fstab etc/crypttab \
+    etc/dracut* $ours 2> /dev/null
+[ ! -e /usr/lib/enforcer/image ] || /usr/lib/enforcer/image list
 """
-_SETTINGS = re.compile(r".*(\.conf|/6[^/]*\.rules|local-block/mdadm|/dracut-lib\.sh)")
+_SETTINGS = re.compile(r".*(\.conf|/6[^/]*\.rules|/dracut-lib\.sh|enforcer/image|enforcer-system)|scripts/.*|init")
 _BOOTED = """
 systemctl is-system-running --wait; udevadm settle
 while systemctl -q is-active 'lvm-activate-*'; do sleep 1; done  # no target waits for LVM's own activations
@@ -88,13 +91,14 @@ class StackSite:
             self.lab.say(f"{node.name}: {said}")
         return said
 
-    def rebuild(self, node: Debian, tool: str) -> None:
+    def rebuild(self, node: Debian, tool: str, files: Mapping[str, str] | None = None) -> None:
         """Build the initramfs of a node's next boots from its files. The host needs seconds. Raises ImageError.
 
-        The guest's /boot gets it without its programs and drivers, because it would need minutes to receive those.
+        The tool is "initramfs-tools", "dracut" or "zfs-initramfs". It also gets the ``files``, by their paths.
+        The guest's /boot gets the image without its programs and drivers, because it would need minutes for those.
         """
-        node.run(_OF_INITRAMFS, 120, check=True)
-        made = real_initramfs.build(self.image, self.lab.kernel, tool, {}, node.get("/run/files.tar"))
+        files = {real_initramfs.LAST_LIST: node.run(_OF_INITRAMFS, 120, check=True).out, **(files or {})}
+        made = real_initramfs.build(self.image, self.lab.kernel, tool, files, node.get("/run/files.tar"))
         node.initramfs = self.lab.workdir / f"{node.name}.real"
         node.initramfs.write_bytes(real_initramfs.with_agent(self.lab.kernel, made))
         settings = {path: (0o100644, data) for path, data in images_of_boot.read(node.initramfs, _SETTINGS).items()}

@@ -52,6 +52,7 @@ systemctl daemon-reload || :
 if [ "$1" = 0 ]; then
     # These would stay active until the next boot. Their files are gone, so the stop runs no command.
     systemctl stop enforcer-drain.service enforcer-hold.service enforcer-lock-space.service enforcer-unlabel.service 2> /dev/null || :
+    systemctl stop enforcer-unseal.service enforcer-seal-check.path 'enforcer-await@*.service' 2> /dev/null || :
     systemctl reset-failed enforcerd.service 'enforcer-*.service' 2> /dev/null || :
 elif next=$(%{our_python} -I -c 'import enforcer; print(enforcer.__version__)'); then
     warn_of_downgrade "$next"
@@ -73,6 +74,7 @@ fi
 /usr/lib/tmpfiles.d/*
 /usr/lib/udev/rules.d/*
 /usr/share/initramfs-tools/hooks/enforcer-hold
+/usr/share/initramfs-tools/scripts/*/enforcer-hold
 /usr/share/bash-completion/completions/*
 /usr/share/fish/vendor_completions.d/*
 /usr/share/zsh/site-functions/*
