@@ -36,7 +36,10 @@ NO_RULE = f"{places.RUN}/no-rule"
 _RESTART = f"{places.RUN}/restart"
 _RELOAD = f"{places.RUN}/reload"
 _ENFORCER = f"{places.CURRENT}/sbin/enforcer"
-_STILL_ACTIVE = ("enforcer-drain.service", "enforcer-lock-space.service", "enforcer-unlabel.service")
+_STILL_ACTIVE = (
+    *("enforcer-drain.service", "enforcer-lock-space.service", "enforcer-unlabel.service"),
+    *("enforcer-unseal.service", "enforcer-seal-check.path", "enforcer-await@*.service"),
+)
 
 
 def run_command(command: Sequence[str]) -> tuple[int, str]:

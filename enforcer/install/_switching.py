@@ -12,6 +12,7 @@ from pathlib import Path
 from enforcer import _command_log
 from enforcer._hold import udev
 from enforcer.daemon import _detaching, lock
+from enforcer.install import seal
 from enforcer.install.pair.services import Runner
 from enforcer.install.ungated import _is_alone
 from enforcer.linux._switch import OFF
@@ -75,6 +76,7 @@ class Switch:
                     unrecorded = _detaching.record(self._chosen, _COMMAND)
                 else:
                     unrecorded = _command_log.record(self._chosen, "off", "the gate stays off until enforcer on")
+                yield from seal.clear_all(self._disks.root)
                 if udev.runs(self._disks.root):
                     udev.release(self._disks.root)
                 yield from filter(None, [unrecorded])

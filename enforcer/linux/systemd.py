@@ -39,6 +39,15 @@ class Systemd:
         (rows,) = self._bus.call(_SERVICE, _TOP, f"{_SERVICE}.Manager.ListUnitsByPatterns", (), masks)
         return sorted(name for name, _, _, state, *_ in rows if state not in IDLE)
 
+    def failed(self, masks: Sequence[str]) -> list[str]:
+        """List the failed units that match a mask."""
+        (rows,) = self._bus.call(_SERVICE, _TOP, f"{_SERVICE}.Manager.ListUnitsByPatterns", ["failed"], masks)
+        return sorted(name for name, *_ in rows)
+
+    def reload(self) -> None:
+        """Run the generators and read all units again, as ``systemctl daemon-reload`` does."""
+        self._bus.call(_SERVICE, _TOP, f"{_SERVICE}.Manager.Reload")
+
     def get(self, unit: str, key: str, interface: str = "Unit") -> Any:
         """Return one property, or None if this unit or this version of systemd has none of that name.
 

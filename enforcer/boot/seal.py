@@ -1,0 +1,116 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The commands of the units that guard an empty mount point (see ``install/mount_points.py``).
+
+``python3 -m enforcer.boot.seal waits INSTANCE | mounted INSTANCE | check | clear``. ``INSTANCE`` is the mount point as
+systemd escapes it, which no unit file can misread. Other code takes ``clear_all`` from ``install/seal.py``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+
+from enforcer._next_boot import note, tables
+from enforcer._next_boot.links import Links
+from enforcer._next_boot.tables import unit_name
+from enforcer.boot.failed_services import FailedServices, Units
+from enforcer.install.mount_points import WAITING, starts_by_itself
+from enforcer.install.seal import Seals, clear_all, locked
+from enforcer.linux.systemd import Systemd
+from enforcer.model.escape import for_terminal
+
+_QUESTIONS_S = 120.0
+
+
+class MountPoints:
+    """``run`` runs a command and returns its status. Methods yield sentences for the journal, and raise OSError."""
+
+    def __init__(self, root: Path, units: Callable[[], Units], run: Callable[[Sequence[str]], int]) -> None:
+        self._root, self._units, self._run = root, units, run
+        self._waiting = root / WAITING
+
+    def waits(self, instance: str) -> Iterator[str]:
+        """Note since when a line waits, and seal its directory."""
+        with locked(self._root) as seals:
+            if not seals.is_mounted(_path(instance)):
+                self._waiting.mkdir(exist_ok=True)
+                with contextlib.suppress(FileExistsError), (self._waiting / instance).open("x") as file:
+                    file.write(str(time.monotonic_ns() // 1000))
+            yield from self._adjust(seals)
+
+    def mounted(self, instance: str) -> Iterator[str]:
+        """Do what the boot could not do without the mount. After a refusal, nothing changes."""
+        path, file = _path(instance), self._waiting / instance
+        with locked(self._root) as seals:
+            if not seals.is_mounted(path) or not file.exists():
+                return
+            since = int(file.read_text() or 0)
+            file.unlink()
+            seals.clear(seals.place(path))  # another node may have left its flag on a shared filesystem
+            try:
+                yield from self._adjust(seals)
+            except OSError as error:  # the services must start all the same
+                yield str(error)
+        self._run(["systemd-tmpfiles", "--create", f"--prefix={path}"])
+        failed = FailedServices(self._units(), self._root)
+        obstacles = {service: failed.obstacle(service) for service in failed.since(since)}
+        if services := [service for service, why in obstacles.items() if not why]:
+            self._run(["systemctl", "reset-failed", "--", *services])  # it may have reached its start limit
+            self._run(["systemctl", "start", "--no-block", "--job-mode=fail", "--", *services])
+        for service, why in obstacles.items():
+            outcome = f"is not started again, because {why}" if why else "is started again"
+            yield f"{service} has failed before {path} was mounted, and {outcome}"
+
+    def check(self) -> Iterator[str]:
+        """Clear the flags of the lines that have gone, or no longer start at boot."""
+        with locked(self._root) as seals:
+            yield from self._adjust(seals)
+
+    def _adjust(self, seals: Seals) -> list[str]:
+        lines = tables.read(self._root / "etc/fstab", Links(self._root, enters_mounts=True).resolve)
+        lines += note.unit_lines(note.read(self._root))
+        empty = [line for line in lines if line.target.startswith("/") and not seals.is_mounted(line.target)]
+        names = {file.name for file in self._waiting.glob("*")}
+        waiting = [line for line in empty if starts_by_itself(line) and unit_name(line.target) in names]
+        # Nothing is made in another empty mount point, and the mount point of a bind mount may have to be a file.
+        missing = [
+            seals.place(line.target)
+            for line in waiting
+            if {"bind", "rbind"}.isdisjoint(line.options)
+            and not any(tables.below(str(Path(line.target).parent), other.target) for other in empty)
+        ]
+        return seals.keep_only([seals.place(line.target) for line in waiting], missing)
+
+
+def _path(instance: str) -> str:
+    escaped = b"/" + os.fsencode(instance).replace(b"-", b"/")
+    return os.fsdecode(re.sub(rb"\\x([0-9a-f]{2})", lambda found: bytes([int(found[1], 16)]), escaped))
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Returns the exit status."""
+    os.umask(0o022)
+    root = Path("/")
+    points = MountPoints(root, lambda: Systemd(_QUESTIONS_S), subprocess.call)
+    verb, *instance = arguments
+    try:
+        if verb in ("waits", "mounted"):
+            sentences = (points.waits if verb == "waits" else points.mounted)(*instance)
+        else:
+            sentences = points.check() if verb == "check" else iter(clear_all(root))
+        for sentence in sentences:
+            print(for_terminal(sentence, 4096))
+    except OSError as error:
+        print(for_terminal(str(error), 4096), file=sys.stderr)
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
