@@ -1,14 +1,17 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Reads units of systemd, and describes each as the line of fstab that would do the same."""
+"""Reads units of systemd, and describes each as the line of fstab that would do the same.
+
+It is part of the generator's early copy (see ``install/generator.py``).
+"""
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
 
 from enforcer._next_boot.tables import Line
-from enforcer.linux.distribution import text_of
 
 _ENABLED = Path("etc/systemd/system")
 _SOURCES = (_ENABLED, *(Path(top, "lib/systemd/system") for top in ("usr/local", "usr", "")))  # the first one wins
@@ -59,6 +62,13 @@ def _settings(root: Path, name: str) -> tuple[str, dict[str, list[str]]]:
     file = next((each for each in files if (root / each).exists()), _ENABLED / name)
     drop_ins = sorted(drop_in for each in names for drop_in in (root / _ENABLED / f"{each}.d").glob("*.conf"))
     keys: dict[str, list[str]] = {}
-    for key, value in _SETTING.findall("\n".join(map(text_of, (root / file, *drop_ins)))):
+    for key, value in _SETTING.findall("\n".join(map(_text_of, (root / file, *drop_ins)))):
         keys.setdefault(key, []).append(value.strip())
     return f"/{file}", keys
+
+
+def _text_of(file: Path) -> str:
+    try:
+        return os.fsdecode(file.read_bytes())
+    except OSError:
+        return ""

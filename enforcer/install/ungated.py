@@ -22,7 +22,7 @@ _BY_HAND = "Bring it up by hand only if no other node uses it"
 def dangers(etc: Path = ETC) -> list[str]:
     """Warn of each line of this machine that is unsafe without the gate, in the journal's words. Raises OSError."""
     lines = [*tables.read(etc / "fstab"), *tables.read_crypttab(etc / "crypttab")]
-    return [] if _is_alone(etc) else [_danger(line) for line in _trusting(lines)]
+    return [] if _is_alone(etc) else [_danger(line) for line in trusting(lines)]
 
 
 def switch_in(switches: Sequence[str]) -> str:
@@ -47,7 +47,8 @@ def bar(lines: Sequence[Line], early: Path, prefix: str, switch: str, etc: Path)
     """Write the units of a boot with this ``switch``, and yield the sentences for the journal. Raises OSError."""
     if not _is_alone(etc):
         yield from _bar_lines(lines, early, prefix, switch)
-        yield from _bar_pools(etc, early, switch)
+        for pool in bar_pools(etc, early, _unless(switch)):
+            yield f"{pool} relies on the gate. This boot has {switch}, so it leaves the pool out. {_BY_HAND}"
 
 
 def _is_alone(etc: Path) -> bool:
@@ -63,7 +64,7 @@ def _is_alone(etc: Path) -> bool:
     return (kind, view) == ("sqlite", "none")
 
 
-def _trusting(lines: Sequence[Line]) -> list[Line]:
+def trusting(lines: Sequence[Line]) -> list[Line]:
     """The lines that were written in trust of the gate. Those of 0.1.0 require the daemon itself."""
     old = "x-systemd.requires=enforcer"
     return [line for line in lines if line.ours or any(option.startswith(old) for option in line.options)]
@@ -75,7 +76,15 @@ def _danger(line: Line) -> str:
     return f"{line.place} relies on the gate: without it, this node could write to {shown} while another node does"
 
 
-def _bar(line: Line, early: Path, switch: str) -> None:
+def bar_unit(unit: str, early: Path, unless: str) -> None:
+    """Take a unit out of the boot, and let each start of it fail. ``unless``: the rest of its assertion."""
+    drop_in(early, unit, "barred", "[Unit]", f"Assert{unless}")
+    for target in _BOOT_TARGETS.split():
+        mask(early / f"{target}.target.requires" / unit)
+        mask(early / f"{target}.target.wants" / unit)
+
+
+def bar_line(line: Line, early: Path, unless: str) -> None:
     """Keep systemd from starting a line, whatever asks for it. mount(8) does not ask systemd.
 
     The line gets an assertion, because a unit that a condition skips satisfies ``Requires=``: a database would start on
@@ -83,30 +92,27 @@ def _bar(line: Line, early: Path, switch: str) -> None:
     """
     automount = [f"{unit_name(line.target)}.automount"] if "x-systemd.automount" in line.options else []
     for unit in (line.unit, *automount):
-        drop_in(early, unit, "barred", "[Unit]", f"Assert{_unless(switch)}")
-        for target in _BOOT_TARGETS.split():
-            mask(early / f"{target}.target.requires" / unit)
-            mask(early / f"{target}.target.wants" / unit)
+        bar_unit(unit, early, unless)
     tools = ("fsck", "makefs", "mkswap") if line.device or line.source.startswith("/") else ()
     helpers = [f"systemd-{tool}@{unit_name(line.device or line.source)}.service" for tool in tools]
     for unit in (*helpers, *line.preparation.split()):
         if len(f"{unit}.d") <= LONGEST_UNIT:
-            drop_in(early, unit, "barred", "[Unit]", f"Condition{_unless(switch)}")
+            drop_in(early, unit, "barred", "[Unit]", f"Condition{unless}")
 
 
 def _bar_lines(lines: Sequence[Line], early: Path, prefix: str, switch: str) -> Iterator[str]:
     """Bar the lines that rely on the gate, and those that use them. Yield a sentence for each of the former."""
     first = {line.target: line for line in reversed(lines)}  # systemd takes the earlier line
     unlocking = {line.target: line for line in reversed(lines) if line.unlocks}
-    trusting = (line for line in _trusting(lines) if line.fstype == "swap" or first[line.target] == line)
-    lowest = {line: unlocking.get(line.source, line) for line in trusting}
+    relying = (line for line in trusting(lines) if line.fstype == "swap" or first[line.target] == line)
+    lowest = {line: unlocking.get(line.source, line) for line in relying}
     system = {line: why for line in lines if (why := tables.starts_the_system(line, prefix))}
     spared = {line: system[user] for line, user in tables.dependencies(system, lines, Bond.SHARES).items()}
     users: dict[Line, list[Line]] = {}
     for each, low in tables.dependents((x for x in lowest.values() if x not in spared), lines, Bond.SHARES).items():
         users.setdefault(low, []).append(each)
         try:
-            _bar(each, early, switch)
+            bar_line(each, early, _unless(switch))
         except OSError as error:
             spared[low] = error.strerror or str(error)
     for line, low in lowest.items():
@@ -117,11 +123,11 @@ def _bar_lines(lines: Sequence[Line], early: Path, prefix: str, switch: str) -> 
             yield f"{_danger(line)}. This boot has {switch}, so it leaves the line out{others}. {_BY_HAND}"
 
 
-def _bar_pools(etc: Path, early: Path, switch: str) -> Iterator[str]:
-    """Bar ``enforcer-zfs-import@``, and yield a sentence for each enabled pool."""
-    # The unit's own condition would skip it before the assertion is looked at.
-    settings = ("[Unit]", "ConditionKernelCommandLine=", f"Assert{_unless(switch)}")
-    drop_in(early, "enforcer-zfs-import@.service", "barred", *settings)
-    for link in sorted(etc.glob("systemd/system/remote-fs.target.wants/enforcer-zfs-import@*.service")):
+def bar_pools(etc: Path, early: Path, unless: str) -> list[str]:
+    """Bar ``enforcer-zfs-import@``, and list its enabled instances."""
+    # The unit's own conditions would skip it before the assertion is looked at.
+    drop_in(early, "enforcer-zfs-import@.service", "barred", "[Unit]", "ConditionKernelCommandLine=", f"Assert{unless}")
+    links = sorted(etc.glob("systemd/system/remote-fs.target.wants/enforcer-zfs-import@*.service"))
+    for link in links:
         mask(early / link.parent.name / link.name)
-        yield f"{link.name} relies on the gate. This boot has {switch}, so it leaves the pool out. {_BY_HAND}"
+    return [link.name for link in links]

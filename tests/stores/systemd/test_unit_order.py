@@ -155,6 +155,7 @@ def test_a_boot_without_a_gate_takes_the_kubernetes_label_off_and_does_not_wait_
     assert {each.split()[0] for each in plan.of(unit, "ConditionPathExists")} == {
         f"{paths.state_dir}/{mark.FILE}",
         f"!{CONTROL_SOCKET}",
+        "!/proc/vmcore",
     }
 
 
