@@ -207,6 +207,9 @@ CODES: dict[str, Code] = {
     "boot-starts-stack": _warning(Verdict.BUT, "the next boot may start a shared stack", "enforcer setup --hold"),
     "certificate-expires": _warning(Verdict.BUT, "a certificate of the store expires soon", "renew it"),
     "boot-unmounted": _warning(Verdict.BUT, "the next boot may go on without a disk", "enforcer setup --fstab"),
+    "dump-needs-lease": _warning(
+        Verdict.BUT, "kdump's target needs a lease", "let kdump save its dumps on a local disk, or on a server"
+    ),
     "endpoint-down": _warning(
         Verdict.BUT,
         "an endpoint of etcd does not answer",

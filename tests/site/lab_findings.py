@@ -83,6 +83,7 @@ WORDED = (
     ("boot-unmounted", "cannot check the next boot: /etc/crypttab: Permission denied"),
     ("boot-starts-stack", "at the next boot, udev may start md0, and write to it while another node does"),
     ("certificate-expires", "the certificate /etc/enforcer/node.crt expires on 2027-02-01 12:00 UTC"),
+    ("dump-needs-lease", "kdump saves its dumps in /var/crash, which needs a lease, and the crash kernel gets none"),
     ("endpoint-down", "https://etcd-2:2379 has not answered since 2027-01-02 01:57 UTC: Connection refused"),
     (
         "resource-disk-unguarded",

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
 from enforcer._next_boot.check import Site, early_uses, needs_lease, unchecked
+from enforcer.daemon.health.dump_target import leased_targets
 from enforcer.daemon.reporting._look_results import LookResults
 from enforcer.model.findings import Finding
 from enforcer.model.resource import DevNum
@@ -67,7 +68,7 @@ class Forecast:
                 [each.device for each in known.values()],
                 lambda device, line: needs_lease(policy, known[device.dev].guarding, line),
             )
-            found = [*(use.finding() for use in uses), *self._certificates()]
+            found = [*(use.finding() for use in uses), *leased_targets(self._root), *self._certificates()]
         except OSError as error:
             found = [unchecked(error), *self._certificates()]
         except Exception as error:  # no file may end the daemon

@@ -1,0 +1,73 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds a target of kdump that lies on a leased disk. The crash kernel runs no daemon, so it gets no lease."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from enforcer._next_boot import note, tables
+from enforcer._next_boot.check import read_boot
+from enforcer._next_boot.links import Links
+from enforcer._next_boot.tables import Bond, Line
+from enforcer.linux.distribution import text_of
+from enforcer.model.findings import Finding, finding
+
+_OF_DEBIAN, _OF_RED_HAT = "etc/default/kdump-tools", "etc/kdump.conf"
+_DEFAULT = "/var/crash"
+_ON_DEVICE = ("raw", "ext2", "ext3", "ext4", "xfs", "btrfs", "minix")
+
+
+class _Target(NamedTuple):
+    file: str
+    directory: str = ""
+    source: str = ""  # a device, as fstab would name it
+
+
+def leased_targets(root: Path) -> Iterator[Finding]:
+    """Yield a finding for each such target. No mounted filesystem is touched. Raises OSError."""
+    targets = [*_of_debian(root), *_of_red_hat(root)]
+    if not targets or (noted := note.read(root)) is None:
+        return
+    lines = read_boot(root).lines
+    system = tables.system_disks(lines, sys.prefix)
+    disks = {disk for disk, need in noted.disks.items() if need != note.LOCAL and disk not in system}
+    leased = tables.dependents((line for line in lines if line.disk in disks), lines, Bond.SHARES)
+    for target in targets:
+        if target.source:
+            device = _real(root, Line(0, (), target.source, "", "", (), False).disk)
+            is_leased = any(_real(root, disk) == device for disk in disks)
+        else:
+            directory = Links(root).resolve(target.directory)
+            is_leased = any(tables.below(directory, line.target) for line in leased)
+        if is_leased:
+            name = target.source or target.directory
+            said = f"kdump saves its dumps in {name}, which needs a lease, and the crash kernel gets none"
+            yield finding("dump-needs-lease", name, said, f"name a local disk or a server in /{target.file}")
+
+
+def _real(root: Path, device: str) -> str:
+    return os.path.realpath(root / device.lstrip("/"))
+
+
+def _of_debian(root: Path) -> Iterator[_Target]:
+    """Read the assignments of a shell script (kdump-tools(5))."""
+    found = re.findall(r"""(?m)^[ \t]*(?:export +)?(\w+)=("[^"]*"|'[^']*'|[^\s;]*)""", text_of(root / _OF_DEBIAN))
+    keys = {key: value.strip("\"'") for key, value in found}
+    if keys.get("USE_KDUMP", "") not in ("", "0") and not any(map(keys.get, ("SSH", "NFS", "FTP"))):
+        yield _Target(_OF_DEBIAN, keys.get("KDUMP_COREDIR") or _DEFAULT)
+
+
+def _of_red_hat(root: Path) -> Iterator[_Target]:
+    """Read kdump.conf(5). The file is also there while the service is disabled."""
+    if not any(root.glob("etc/systemd/system/*.wants/kdump.service")) or not (root / _OF_RED_HAT).exists():
+        return
+    keys = dict(re.findall(r"(?m)^[ \t]*(\w+)[ \t]+([^#\n]*[^#\s])", text_of(root / _OF_RED_HAT)))
+    if source := next(filter(None, map(keys.get, _ON_DEVICE)), ""):
+        yield _Target(_OF_RED_HAT, source=source)
+    elif keys.keys().isdisjoint(("nfs", "ssh", "virtiofs")) and "--mount" not in keys.get("dracut_args", ""):
+        yield _Target(_OF_RED_HAT, keys.get("path", _DEFAULT))
