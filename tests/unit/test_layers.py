@@ -70,6 +70,7 @@ MAY = {
         "ways_out",
         "_next_boot",
         "_hold",
+        "uses",
     },
     "keeper": {"", "model", "policy", "settings", "lost", "cluster", "kernel"},
     "install": {
@@ -87,6 +88,8 @@ MAY = {
         "_next_boot",
         "_hold",
         "daemon",
+        "health",
+        "_control_client",
     },
     "revoker": {"", "model", "settings", "lost"},
     "boot": {"model", "audit", "install", "cli", "_next_boot", "_hold", "_control_client"},
@@ -294,7 +297,7 @@ def test_a_feature_of_the_daemon_knows_only_itself_and_reporting_outside_its_wir
         f"{file.relative_to(PACKAGE)} imports {'.'.join(path)}"
         for file, path in daemon_imports()
         if path[0] in {*folders, "core", "feature"} - {file.parent.name, "reporting"}
-        if file.name not in ("wiring.py", "assembly.py") and path[-1] != "FenceVerbs"  # a name of 0.2.0
+        if file.name not in ("wiring.py", "assembly.py") and path[-1] != "Start"  # the argument of put_together()
     ]
     assert wrong == []
 
