@@ -59,7 +59,7 @@ cp root/made .
 
 
 def zfs_initramfs() -> Path:
-    """Return a directory with the files of Debian's zfs-initramfs and zfsutils-linux. Raises KernelError."""
+    """Return a directory with the files of Debian's zfs-initramfs, and of the programs that it needs. Raises KernelError."""
     tree = kernels.cache_dir() / "zfs-initramfs"
     with kernels.locked(tree.with_suffix(".lock"), "zfs-initramfs: another run unpacks it, waiting"):
         if not (tree / _ZFS_SCRIPT).exists():
@@ -67,13 +67,13 @@ def zfs_initramfs() -> Path:
             with tempfile.TemporaryDirectory() as place:
                 apt = kernels.Apt(Path(place, "apt"), ("trixie",), components=("contrib",))
                 apt.update()
-                for package in ("zfsutils-linux", "zfs-initramfs"):
+                for package in ("libnvpair3linux", "libuutil3linux", "libzfs6linux", "zfsutils-linux", "zfs-initramfs"):
                     apt.unpack(package, tree)
     return tree
 
 
 def build(
-    lower: Path, kernel: Kernel, tool: str, files: Mapping[str, str], archive: bytes = b"", before: str = ""
+    lower: Path, kernel: Kernel, tool: str, files: Mapping[str, str | bytes], archive: bytes = b"", before: str = ""
 ) -> bytes:
     """Run a tool on the host, in an image or a directory with more ``files``, and those of a tar ``archive``.
 
@@ -83,11 +83,12 @@ def build(
     if tool == "zfs-initramfs":
         files = {f"/{_ZFS_SCRIPT}": (zfs_initramfs() / _ZFS_SCRIPT).read_text(), **files}
     with tempfile.TemporaryDirectory() as place:
-        for path, text in {**SETTINGS, **files}.items():
+        for path, given in {**SETTINGS, **files}.items():
+            content = given.encode() if isinstance(given, str) else given
             file = Path(place, f"files{path}")
             file.parent.mkdir(parents=True, exist_ok=True)
-            file.write_text(text)
-            file.chmod(0o755 if text.startswith("#!") else 0o644)
+            file.write_bytes(content)
+            file.chmod(0o755 if content.startswith((b"#!", b"\x7fELF")) else 0o644)
         Path(place, "files.tar").write_bytes(archive)
         variables = {"lower": lower, "version": kernel.version, "modules": kernel.modules, "config": kernel.config}
         variables |= {"script": f"{before}\n{_TOOLS[tool]}", "PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}

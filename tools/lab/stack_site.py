@@ -47,9 +47,9 @@ journalctl -b -n 120 -o short-monotonic --no-pager
 class StackSite:
     """Commands raise CommandFailed and LostVM."""
 
-    def __init__(self, lab: Lab, count: int) -> None:
+    def __init__(self, lab: Lab, count: int, more: Sequence[str] = ()) -> None:
         self.lab = lab
-        self.image = debian.image("trixie", PACKAGES, offered=())
+        self.image = debian.image("trixie", (*PACKAGES, *more), offered=())
         ports = [member.client_port for member in lab.etcd.members] if lab.etcd else []
         self.nodes: list[Debian] = []
         for number in range(1, count + 1):
@@ -91,7 +91,7 @@ class StackSite:
             self.lab.say(f"{node.name}: {said}")
         return said
 
-    def rebuild(self, node: Debian, tool: str, files: Mapping[str, str] | None = None) -> None:
+    def rebuild(self, node: Debian, tool: str, files: Mapping[str, str | bytes] | None = None) -> None:
         """Build the initramfs of a node's next boots from its files. The host needs seconds. Raises ImageError.
 
         The tool is "initramfs-tools", "dracut" or "zfs-initramfs". It also gets the ``files``, by their paths.
@@ -147,12 +147,16 @@ class StackSite:
 
 @contextmanager
 def stack_site(
-    kernel: str, disks: Sequence[SharedDisk], nodes: int = 2, built: Callable[[], bytes] = package
+    kernel: str,
+    disks: Sequence[SharedDisk],
+    nodes: int = 2,
+    built: Callable[[], bytes] = package,
+    more: Sequence[str] = (),
 ) -> Iterator[StackSite]:
-    """``built()`` returns the package. Raises ImageError, CommandFailed, LostVM."""
+    """``built()`` returns the package. ``more`` names further ones of Debian. Raises ImageError, CommandFailed, LostVM."""
     lab = Lab(kernel, 0, disks)
     try:
-        made = StackSite(lab, nodes)
+        made = StackSite(lab, nodes, more)
         made.start(built)
         yield made
     finally:
