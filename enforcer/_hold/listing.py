@@ -14,7 +14,7 @@ from typing import NamedTuple
 LIST = "etc/udev/enforcer-hold.conf"  # not in /etc/enforcer, which may be mounted late, or be copied between nodes
 SCRIPT = "usr/lib/enforcer/hold"
 COMMAND = "enforcer setup --hold"
-_HEAD = f"# The hold of mount-enforcer. enforcerd rewrites this file. To put it into the initramfs: {COMMAND}\n"
+_HEAD = "# The hold of mount-enforcer. enforcerd rewrites this file.\n"
 _VARIABLE = re.compile(r"^(\w+)=((?:'[^']*'|\"'\"|[^\s'\"\\])*)$", re.MULTILINE)
 
 
@@ -42,17 +42,24 @@ class Listing:
     known: tuple[str, ...] = ()  # the devices of system lines that this list accounts for
     whole: tuple[str, ...] = ()  # patterns for the groups whose plain volumes stay down
     early: tuple[str, ...] = ()  # if set, plain volumes start before the gate
+    unseen: tuple[str, ...] = ()  # if set, a disk that no rule fits is held, because the daemon has not judged it
+    private: tuple[str, ...] = ()  # the UUIDs on local disks, which start also on such a disk, as after a replacement
 
     def text(self) -> str:
         apart = {name: "\n" if name == "rules" else " " for name in asdict(self)}
         return _HEAD + "".join(f"{name}={shlex.quote(by.join(getattr(self, name)))}\n" for name, by in apart.items())
 
     def verdict(self, place: Place) -> Verdict:
-        """Judge as the script does: the content comes before the disk."""
+        """Judge as the script does."""
+        is_unseen = self.unseen and place.disk and place.uuid not in self.private
+        return self.by_rule(place) or (Verdict.HOLD if is_unseen else Verdict.FREE)
+
+    def by_rule(self, place: Place) -> Verdict | None:
+        """Return the verdict of the first rule that fits. The content comes before the disk."""
         for key in filter(None, (place.uuid and f"uuid/{place.uuid}", place.disk)):
             if (found := self._patterns.match(key)) and found.lastindex:
                 return Verdict(self.rules[found.lastindex - 1].partition(":")[0])
-        return Verdict.FREE
+        return None
 
     @cached_property
     def _patterns(self) -> re.Pattern[str]:

@@ -23,8 +23,6 @@ def rules_of(policy: Policy) -> list[str]:
             found += (f"{Verdict.HOLD}:{each}" for each in _patterns(rule))
         elif rule.on.issuperset(RULE_USES) and rule.match.subject.empty and not rule.match.fstype + rule.match.target:
             found += (f"{Verdict.FREE}:{each}" for each in _patterns(rule))
-    while found and found[-1].startswith(Verdict.FREE):
-        found.pop()
     return found
 
 

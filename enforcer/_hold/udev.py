@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -100,6 +100,22 @@ def release(root: Path) -> None:
     run.mkdir(mode=0o755, parents=True, exist_ok=True)
     (run / "released").touch()
     for note in sorted(run.glob("waits.*")):
-        with contextlib.suppress(FileNotFoundError):  # the device has gone
-            (root / "sys/dev/block" / note.suffix[1:] / "uevent").write_text("add")
-        note.unlink(missing_ok=True)
+        _hand_over(root, note)
+
+
+def start_new(root: Path, is_free: Callable[[DevNum], bool | None]) -> None:
+    """Hand to udev again each member of a stack that was held only because its disk was new. Raises OSError.
+
+    ``is_free`` returns None for a device that has not been judged yet.
+    """
+    for note in sorted((root / RUN).glob("new.*")):
+        if verdict := is_free(DevNum.parse(note.suffix[1:])):
+            _hand_over(root, note)
+        elif verdict is not None:
+            note.unlink(missing_ok=True)
+
+
+def _hand_over(root: Path, note: Path) -> None:
+    note.unlink(missing_ok=True)  # first, because the event may write it again
+    with contextlib.suppress(FileNotFoundError):  # the device has gone
+        (root / "sys/dev/block" / note.suffix[1:] / "uevent").write_text("add")

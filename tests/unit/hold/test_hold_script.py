@@ -1,21 +1,18 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The script that udev runs and the hook of initramfs-tools, in a real shell on a made-up machine."""
+"""The script that udev runs, in a real shell on a made-up machine."""
 
 from __future__ import annotations
 
-import re
 import shutil
-import subprocess
 
 import pytest
-from lab_hold import SHIPPED
+from lab_hold import ARRAY
 
-from enforcer._hold import listing, udev
+from enforcer._hold import udev
 from enforcer._hold.listing import LIST, Listing, Place, pattern
 from tools.rig.labels import lvm_id
 
 ALL = Listing(("hold:naa.*",))
-REAL_ROOT = {"run/systemd/system/some": ""}
 NEEDED = "run/systemd/generator/enforcer.needed"
 NAA = "naa.6" + "a" * 31
 
@@ -80,21 +77,20 @@ def test_the_hold_passes_up_through_volumes_but_not_through_a_layer_that_needs_a
 
 def test_a_disk_waits_for_the_gate_once_for_each_boot(host):
     uevent = host.dirs[host.disk("sda")] / "uevent"
-    assert "WAITS" not in listed(host).event("sda")  # the initramfs has no gate to wait for
-    assert "WAITS" not in host.has(REAL_ROOT).event("sda", DM_MULTIPATH_DEVICE_PATH="1")
+    assert "WAITS" not in listed(host).event("sda", DM_MULTIPATH_DEVICE_PATH="1")
     assert host.event("sda")["WAITS"] == "1"
     host.event(host.disk("sdb")), host.remove("sdb")
     udev.release(host.root)
     assert uevent.read_text() == "add"
     for name in ("sda", host.disk("sdc")):
-        assert host.event(name) == {"HOLD": "hold", "NO_SCAN": "1"}
+        assert host.event(name) == {"HOLD": "hold"}
     uevent.write_text("")
     udev.release(host.root)
     assert uevent.read_text() == ""
 
 
 def test_only_one_switch_of_the_kernel_ends_the_hold_and_one_ends_the_wait(host):
-    listed(host).has(REAL_ROOT).disk("sda")
+    listed(host).disk("sda")
     for switches, expected in {
         "enforcer=off": ("hold", None),
         'ro enforcer="off" quiet': ("hold", None),
@@ -107,22 +103,16 @@ def test_only_one_switch_of_the_kernel_ends_the_hold_and_one_ends_the_wait(host)
 
 
 def test_without_a_list_nothing_is_held(host):
-    assert host.has(REAL_ROOT).event(host.disk("sda")) == {}
+    assert host.event(host.disk("sda")) == {}
 
 
 def test_a_line_that_starts_the_system_is_exempt_although_it_is_newer_than_the_list(host):
     host.disk("sda"), host.mirror(host.disk("sdb"))
-    listed(host).has({**REAL_ROOT, NEEDED: "/dev/disk/by-uuid/1 /dev/md/books\n"})
+    listed(host).has({NEEDED: "/dev/disk/by-uuid/1 /dev/md/books\n"})
     assert host.event("sda", DEVLINKS="/dev/a /dev/disk/by-uuid/1") == host.event("sdb") == {"HOLD": "free"}
     assert host.event("sda", DEVLINKS="/dev/disk/by-uuid/12")["HOLD"] == "hold"
     # The list knows the system's array, so this is another one of the same name.
     assert listed(host, Listing(ALL.rules, known=("/dev/md/books",))).verdicts("sdb") == "hold"
-
-
-def test_the_end_of_dracut_hides_only_the_held_devices_from_systemd(host):
-    host.udev(host.disk("sda"), ENFORCER_HOLD="hold"), host.udev(host.disk("sdb"), ENFORCER_HOLD="hide")
-    listed(host).script("leave")
-    assert [udev.record(host.root, host.number(x)).properties.get("SYSTEMD_READY") for x in host.dirs] == ["0", None]
 
 
 def activations(host, entries, verdict, group="VG"):
@@ -137,7 +127,7 @@ def activations(host, entries, verdict, group="VG"):
 
 
 def test_plain_volumes_follow_the_gate_except_in_a_group_that_is_leased_whole(host):
-    assert activations(host, ALL, "hold") == activations(host.has(REAL_ROOT), ALL, "hold") == []
+    assert activations(host, ALL, "hold") == []
     udev.release(host.root)
     (said,) = activations(host, ALL, "hold")
     assert said.startswith("-aay") and "lv_layout=[linear]" in said and said.endswith(" vg\n")
@@ -164,17 +154,12 @@ def test_a_root_that_the_list_does_not_know_is_started_by_its_name(host):
     assert activations(host, Listing(ALL.rules, known=("/dev/mapper/vg-other",)), "hold") == []
 
 
-def test_the_real_root_tries_again_what_the_initramfs_could_not_start(host):
-    entries = Listing(exempt=("C",), groups=("VG",))
-    assert len(activations(host, entries, "hide")) == len(activations(host.has(REAL_ROOT), entries, "hide")) == 1
-    assert activations(host, entries, "hide") == []
-
-
 def test_a_disk_without_metadata_may_be_the_last_of_the_root_but_a_new_disk_starts_nothing(host):
     entries = Listing(system=("A",), groups=("VG",), whole=("*",))
     (said,) = activations(host, entries, "hide", group="")
     assert said.endswith('lv_uuid="A"\n')
-    udev.release(host.has(REAL_ROOT).root)
+    (host.root / udev.RUN / "started.A").unlink()
+    udev.release(host.root)
     assert activations(host, entries, "hold", group="") == []
     assert len(activations(host, entries, "hide", group="")) == 1  # a listed member, which the network has brought
 
@@ -196,44 +181,31 @@ def test_a_root_by_the_name_of_the_kernel_frees_no_disk_because_that_name_may_be
 
 def test_a_line_of_the_system_frees_its_filesystem_but_no_member_of_a_stack_that_has_its_name_today(host):
     listed(host).disk("sda")
-    host.has({NEEDED: "/dev/sda\n", **REAL_ROOT})
+    host.has({NEEDED: "/dev/sda\n"})
     assert host.event("sda", ID_FS_TYPE="ext4")["HOLD"] == "free"
     assert {host.event("sda", ID_FS_TYPE=x)["HOLD"] for x in ("linux_raid_member", "LVM2_member", "bcache")} == {"hold"}
 
 
-def hook(host, conf):
-    """Run the hook with this machine's files in the place of /etc and /usr. Returns the image's directory."""
-    image = host.root / "image"
-    host.has({"image/scripts/local-block/mdadm": "", "image/etc/mdadm/mdadm.conf": conf, listing.SCRIPT: ""})
-    host.has({f"usr/lib/udev/rules.d/{file.name}": "" for file in SHIPPED.glob("*.rules")})
-    (same := image / host.root.relative_to("/")).parent.mkdir(parents=True)
-    same.symlink_to(image)
-    text = re.sub(r"(?<=[ =])(?=/(etc|usr)/)", str(host.root), (SHIPPED / "initramfs-tools-hook").read_text())
-    subprocess.run(["sh", "-c", text], env={"DESTDIR": str(image), "PATH": "/usr/bin:/bin"}, check=True)
-    return image
+def test_the_crash_kernel_waits_for_no_gate_and_starts_only_plain_volumes(host):
+    assert listed(host).has({"proc/vmcore": ""}).event(host.disk("sda")) == {"HOLD": "hold"}
+    (said,) = activations(host, ALL, "hold")
+    assert "lv_layout=[linear]" in said
 
 
-@pytest.mark.parametrize(
-    ("devices", "scanned"),
-    [
-        ("", ["sdb", "sdc"]),
-        ("DEVICE partitions containers\n", ["sdb", "sdc"]),
-        ("DEVICE /dev/sd[ab] # /dev/sdc\n", ["sdb"]),
-        ("dev '/dev/sda'\n# remark\n\t\"/dev/sdc\"\nDEVICE /dev/vd*\n", ["sdc"]),
-    ],
-    ids=range(4),
-)
-def test_the_scan_of_mdadm_sees_what_the_site_permits_but_no_held_disk(host, devices, scanned):
-    others = "ARRAY /dev/md0\n  devices=/dev/sdb\nAUTO -all\n"
-    image = hook(listed(host, Listing(("hold:naa.6a*",))), f"HOMEHOST a\n{devices}{others}")
-    conf = (image / "etc/mdadm/mdadm.conf").read_text()
-    assert conf == f"HOMEHOST a\n{others}DEVICE containers /dev/enforcer-free/*\n"
-    copy = (image / LIST).read_text()
-    assert listing.parse(copy) == Listing(("hold:naa.6a*",))
-    host.has({LIST: copy})
-    assert [name for name in ("sda", "sdb", "sdc") if "NO_SCAN" not in host.event(host.disk(name))] == scanned
+def test_both_hold_a_disk_that_no_rule_fits_unless_its_content_is_known_to_be_local(host):
+    host.mirror(host.disk("sda"))
+    for rules, private, verdict in (((), (), "hold"), ((), (str(ARRAY),), "free"), (("free:naa.*",), (), "free")):
+        entries = Listing(rules, unseen=("yes",), private=private)
+        found = listed(host, entries).event("sda")
+        assert found["HOLD"] == entries.verdict(Place(f"{NAA}/0/fc", str(ARRAY))) == verdict
+        assert ("NEW" in found) == (verdict == "hold")
+    assert listed(host, Listing(ALL.rules, unseen=("yes",), private=(str(ARRAY),))).verdicts("sda") == "hold"
+    host.plain("vda", "254:0")
+    assert host.verdicts("vda") == "free"  # the daemon could never name it
 
 
-def test_without_a_list_the_hook_leaves_the_initramfs_as_it_is(host):
-    image = hook(host, "DEVICE /dev/sda\n")
-    assert (image / "etc/mdadm/mdadm.conf").read_text() == "DEVICE /dev/sda\n" and not (image / "usr").exists()
+def test_systemd_starts_the_script_through_a_shell(host):
+    listed(host).has({"usr/bin/systemd-run": '#!/bin/sh\nprintf "%s\\n" "$@"\n'})
+    (host.root / "usr/bin/systemd-run").chmod(0o755)
+    words = host.script("arrived", DEVNAME="/dev/sda", ENFORCER_HOLD="hold", ENFORCER_ON_DISK="1").split()
+    assert words[words.index("volumes") - 2] == "/bin/sh"
