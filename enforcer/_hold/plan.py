@@ -11,16 +11,19 @@ from collections.abc import Iterable, Mapping, Set
 from dataclasses import asdict, dataclass, replace
 from typing import Any, NamedTuple
 
-from enforcer._hold import masks
+from enforcer._hold import masks, udev
 from enforcer._hold.listing import Listing, Place, Verdict, dashed, pattern
 from enforcer._hold.members import Kind
 from enforcer._hold.survey import Stack, Survey, as_device
+from enforcer._next_boot.layers import VOLUME
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.policy.engine import Facts
+from enforcer.policy.rules import can_refuse
 from enforcer.storage import sysfs
 from enforcer.storage.pools import md
 
 FREE, HOLD, HIDE = Verdict.FREE, Verdict.HOLD, Verdict.HIDE
+_MOST_ABSENT = 256  # local disks that are remembered; the volumes of pods come and go for ever
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +65,7 @@ def memory_from(stored: Mapping[str, Any]) -> Memory:
             key: Disk(str(each["lun"]), words(each["names"]), words(each["volume_names"]), entries(each["entries"]))
             for key, each in stored["disks"].items()
         }
+        disks = {key: disk for key, disk in disks.items() if disk.entries.rules}
         return Memory(disks, {path: entries(each) for path, each in stored["own"].items()})
     except (LookupError, TypeError, AttributeError):
         return Memory({}, {})
@@ -75,29 +79,63 @@ def joined(parts: Iterable[Listing]) -> Listing:
 
 
 class Plan:
-    """``listing`` and ``memory`` are the result. ``seen_by``: LUN -> the other nodes that see it."""
+    """``listing`` and ``memory`` are the result."""
 
-    def __init__(self, survey: Survey, before: Memory, seen_by: Mapping[str, frozenset[str]]) -> None:
+    def __init__(self, survey: Survey, before: Memory, seen_by: Mapping[str, frozenset[str]], new: Set[str]) -> None:
+        """``seen_by``: LUN -> the other nodes that see it. ``new``: LUNs that came after the store's last answer."""
         self._survey, self._seen_by = survey, seen_by
-        self._masks = Listing(tuple(masks.rules_of(survey.policy)))
+        self._masks = Listing(tuple(masks.rules_of(survey.policy)), unseen=("yes",) * can_refuse(survey.policy))
         own = {key: entries for key, entries in before.own.items() if survey.still_needs(key)}
         own |= {path: self._of_system({device.dev, *device.below}, path) for path, device in survey.own.items()}
-        system = joined([*own.values(), self._of_system(survey.exempt)])
+        unheld = (f"{FREE}:uuid/{pattern(layer.uuid)}" for layer in survey.unheld if layer.kind != VOLUME)
+        system = joined([*own.values(), self._of_system(survey.exempt), Listing(tuple(sorted(unheld)))])
         on_disk: dict[str, list[Device]] = {}
         for device in survey.on_disks:
             if key := survey.keys[device.dev]:
                 on_disk.setdefault(_whole(key), []).append(device)
         disks = {key: self._present(key, devices) for key, devices in on_disk.items()}
-        self._by_disk = joined([system, *(disk.entries for disk in disks.values()), self._masks])
+        # Another node may have had a new disk for long, so only the store can prove that it is local.
+        self.unproven = {key for key, x in disks.items() if x.lun in new and key not in before.disks and _is_free(x)}
+        disks = {key: disk for key, disk in disks.items() if key not in self.unproven}
+        self._add_private(disks)
+        self._by_disk = Listing(joined([system, *(disk.entries for disk in disks.values()), self._masks]).rules)
         of_stacks = self._add_stacks(disks)
         for key, disk in before.disks.items():
             if key not in disks:
                 disks[key] = self._absent(key, disk)
             elif any(device.dev in survey.unread for device in on_disk[key]):
                 disks[key] = _with(disks[key], _of_content(disk.entries), disk.volume_names)
-        disks = {key: disk for key, disk in sorted(disks.items()) if disk.entries.rules}
+        absent = {key for key, disk in disks.items() if key not in on_disk and _is_free(disk)}
+        forgotten = absent if len(absent) > _MOST_ABSENT else set()
+        disks = {key: disk for key, disk in sorted(disks.items()) if disk.entries.rules and key not in forgotten}
         self.memory = Memory(disks, dict(sorted(own.items())))
         self.listing = joined([system, *(disk.entries for disk in disks.values()), *of_stacks, self._masks])
+
+    def is_free(self, dev: DevNum) -> bool | None:
+        """Tell whether udev starts what lies on a device. Returns None until the daemon can judge its disks."""
+        survey = self._survey
+        if dev not in survey.devices:
+            return None
+        places = [survey.place(each) for each in (dev, *survey.devices[dev].device.below)]
+        if any(_whole(place.disk) in self.unproven for place in places):
+            return None
+        return all(self.listing.verdict(place) is FREE for place in places)
+
+    def _add_private(self, disks: dict[str, Disk]) -> None:
+        """Give each local disk the UUIDs of all that lies on it."""
+        survey, on_lun = self._survey, dict[str, list[DevNum]]()
+        for dev, (device, facts) in survey.devices.items():
+            for resource in () if facts.seen_by else device.resources:
+                on_lun.setdefault(resource.lun, []).append(dev)
+        for key, disk in disks.items():
+            if self._masks.unseen and _is_free(disk):
+                records = (udev.record(survey.root, dev) for dev in on_lun.get(disk.lun, ()))
+                uuids = {pattern(each.properties.get("ID_FS_UUID_ENC", "")) for each in records} - {""}
+                disks[key] = _with(disk, Listing(private=tuple(sorted(uuids))), ())
+
+    def _masked(self, key: str) -> Verdict | None:
+        """Return the verdict that a disk gets without an entry of its own, or None if it would count as unseen."""
+        return self._masks.by_rule(Place(key)) or (None if self._masks.unseen else FREE)
 
     def _verdict(self, device: Device) -> Verdict:
         survey = self._survey
@@ -114,14 +152,14 @@ class Plan:
         differing = (
             f"{verdict}:{_exactly(each)}"
             for each, verdict in sorted(wanted.items())
-            if verdict is not (default if rules else self._masks.verdict(Place(each)))
+            if verdict is not (default if rules else self._masked(each))
         )
         rules = (*differing, *rules)
         names = tuple(name for name in whole.aliases if name != whole.name and not name.startswith("/dev/"))
         return Disk(whole.resources[0].lun if whole.resources else "", names, (), Listing(rules))
 
     def _default(self, key: str, verdict: Verdict) -> tuple[str, ...]:
-        is_needed = verdict is not self._masks.verdict(Place(key))
+        is_needed = verdict is not self._masked(key)
         return (f"{verdict}:{pattern(key.rsplit('/', 2)[0])}/*/*",) if is_needed else ()
 
     def _absent(self, key: str, disk: Disk) -> Disk:
@@ -131,9 +169,9 @@ class Plan:
         default = HOLD if self._survey.enforces(device, facts) else FREE
         has_volumes = disk.volume_names and self._survey.enforces(replace(device, aliases=disk.volume_names), facts)
         if default is FREE and not has_volumes:
-            return replace(disk, entries=Listing(self._default(key, FREE)))
+            return replace(disk, entries=Listing(self._default(key, FREE), private=disk.entries.private))
         kept = tuple(rule for rule in disk.entries.rules if not rule.endswith("/*/*"))
-        return replace(disk, entries=replace(disk.entries, rules=(*kept, *self._default(key, default))))
+        return replace(disk, entries=replace(disk.entries, rules=(*kept, *self._default(key, default)), private=()))
 
     def _add_stacks(self, disks: dict[str, Disk]) -> list[Listing]:
         """Give the disks the entries of their stacks, and return all of those."""
@@ -194,6 +232,10 @@ def array_uuid(survey: Survey, dev: DevNum) -> str:
         ):
             return "-".join((array.id[:8], array.id[8:12], array.id[12:16], array.id[16:20], array.id[20:]))
     return ""
+
+
+def _is_free(disk: Disk) -> bool:
+    return bool(disk.entries.rules) and all(rule.startswith(FREE) for rule in disk.entries.rules)
 
 
 def _exactly(key: str) -> str:

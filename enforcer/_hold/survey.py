@@ -5,16 +5,17 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
 from enforcer._hold import listing, udev
-from enforcer._hold.listing import LIST, Place, Verdict
+from enforcer._hold.listing import LIST, Place, Verdict, dashed
 from enforcer._hold.members import Kind, Member, Metadata
 from enforcer._next_boot.check import Finder
+from enforcer._next_boot.layers import Layer
 from enforcer.linux.distribution import text_of
 from enforcer.model.findings import some
 from enforcer.model.resource import Device, DevNum, ResourceId
@@ -64,12 +65,13 @@ class Survey:
         own_paths: Iterable[str],
         *,
         with_audit: bool = False,
+        unheld: Collection[Layer] = (),
     ) -> None:
         """``own_paths``: devices that the system needs. ``with_audit`` takes mode audit for enforce."""
         # The daemon may not have heard yet that a device has gone. It would replace what is remembered of it.
         devices = {dev: each for dev, each in devices.items() if os.access(sysfs.link_of(root, dev), os.F_OK)}
         self.root, self.policy, self.devices = root, policy, devices
-        self._with_audit = with_audit
+        self._with_audit, self.unheld = with_audit, unheld
         self.finder = Finder(root, [each.device for each in devices.values()])
         self.own_paths = [*own_paths]
         named = {path: found for path in self.own_paths if (found := self.finder.find(path))}
@@ -81,6 +83,14 @@ class Survey:
         self.exempt.update(dev for device in self.own.values() for dev in (device.dev, *device.below))
         self.members: dict[DevNum, Member] = {}  # the caller reads the labels of ``to_read``
         self.unread: set[DevNum] = set()
+
+    def sparing(self, paths: Iterable[str], layers: Collection[Layer]) -> Survey:
+        """Return the same look, in which these devices and layers are exempt too."""
+        own = (*self.own_paths, *paths)
+        other = Survey(self.root, self.policy, self.devices, own, unheld=layers)
+        other.members = {dev: member for dev, member in self.members.items() if dev in other.devices}
+        other.unread = self.unread
+        return other
 
     def still_needs(self, key: str) -> bool:
         """Tell whether a key of an earlier ``own`` still counts, although its device may be absent."""
@@ -180,7 +190,7 @@ class Survey:
         first = next(iter(members.values()))
         enforced = [dev for dev in members if self.enforces(*self.devices[dev])]
         if first.kind is not Kind.LVM:
-            is_held = enforced and self.exempt.isdisjoint(members)
+            is_held = enforced and self.exempt.isdisjoint(members) and all(x.uuid != first.uuid for x in self.unheld)
             return Stack(first.kind, first.name or first.uuid, members) if is_held else None
         states = [each.metadata for each in members.values() if each.metadata]
         if not states:
@@ -188,6 +198,8 @@ class Survey:
         newest = max(states, key=lambda each: each.group.seqno)
         group, disk = newest.group, self.devices[[*enforced, *members][0]]
         own = {each.lv for each in self.own_volumes if each.vg == group.uuid}
+        spared = {layer.uuid or layer.name for layer in self.unheld}
+        own.update(x.uuid for x in group.volumes.values() if spared & {dashed(x.uuid), f"{group.name}/{x.name}"})
         own.update(part.uuid for uuid in own & group.by_uuid.keys() for part in group.parts(group.by_uuid[uuid]))
         held, exempt = list[Volume](), list[Volume]()
         for volume in (each for each in group.volumes.values() if each.visible):

@@ -25,7 +25,7 @@ def is_declined(root: Path) -> bool:
 
 def decline(root: Path) -> None:
     """Keep the daemon from switching the hold on by itself."""
-    text = "# Written by enforcer setup --no-hold. To switch the hold on again: enforcer setup --hold\n"
+    text = "# The hold was switched off by hand. To switch it on again: enforcer setup --hold\n"
     atomic_file.write(root / DECLINED, text, mode=0o644, durable=True)
 
 

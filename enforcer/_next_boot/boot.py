@@ -9,7 +9,8 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
 from pathlib import Path, PurePath
 
-from enforcer._next_boot import tables, units
+from enforcer._next_boot import note, tables, units
+from enforcer._next_boot.note import Note
 from enforcer._next_boot.tables import Bond, Line
 
 _REMOTE_TYPES = ("gfs2", "ocfs2", "nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "lustre", "sshfs", "davfs")
@@ -21,12 +22,18 @@ _LAYER = re.compile(r"(?:lowerdir\+?|upperdir|workdir)=(.*)")
 class Boot:
     """The lines and units of one node. Each mapping leads from a line to the one that is the reason."""
 
-    def __init__(self, root: Path, resolve: Callable[[str], str]) -> None:
-        """``resolve`` follows the links in a path. Raises OSError."""
+    def __init__(self, root: Path, resolve: Callable[[str], str], noted: Note | None) -> None:
+        """``resolve`` follows the links in a path. Without a note, the lines stay as written. Raises OSError."""
         self._root = root
         self._resolve = resolve
-        self._tables = [*tables.read(root / "etc/fstab", resolve), *tables.read_crypttab(root / "etc/crypttab")]
-        self._files = dict(units.read(root, ".mount", ".automount", ".swap"))
+        self.noted = noted
+        written = [*tables.read(root / "etc/fstab", resolve), *tables.read_crypttab(root / "etc/crypttab")]
+        self._tables = note.adopt(written, noted, sys.prefix)
+        waiting = noted.units if noted else {}
+        self._files = {
+            line._replace(options=(*line.options, "_netdev", tables.OPTION)) if line.target in waiting else line: file
+            for line, file in units.read(root, ".mount", ".automount", ".swap")
+        }
         self.lines = [*self._tables, *self._files]
 
     def is_unit(self, line: Line) -> bool:
@@ -53,8 +60,13 @@ class Boot:
         return tables.troubles(self._tables, sys.prefix)
 
     @cached_property
+    def obstacles(self) -> dict[Line, str]:
+        """Why each line of the tables does not wait by itself, or ""."""
+        return note.obstacles(self._tables, self.noted, sys.prefix) if self.noted else self.troubles
+
+    @cached_property
     def moved(self) -> list[Line]:
-        """The lines that ask to wait, and can."""
+        """The lines that wait for the gate."""
         return [line for line in self.lines if line.ours and not self.troubles.get(line)]
 
     @cached_property
@@ -73,7 +85,7 @@ class Boot:
         """The lines with a user that would not move behind the network with them, and how to change that user."""
         users = dict(self._hidden_users())
         for unit in (line for line in self.lines if self.is_unit(line) and self.starter(line)):
-            if not _is_remote(unit) and "nofail" not in unit.options:  # systemd would drop a job to break the cycle
+            if not is_remote(unit) and "nofail" not in unit.options:  # systemd would drop a job to break the cycle
                 users[unit] = unit, "disable it" if unit.fstype == "swap" else "replace it by a line of /etc/fstab"
         needed = tables.dependencies(users, self.lines, Bond.FOLLOWS)
         return {
@@ -120,7 +132,7 @@ def is_set(line: Line, option: str, opposite: str) -> bool:
     return [each for each in line.options if each in (option, opposite)][-1:] == [option]
 
 
-def _is_remote(line: Line) -> bool:
+def is_remote(line: Line) -> bool:
     return "_netdev" in line.options or line.fstype.removeprefix("fuse.") in _REMOTE_TYPES
 
 
@@ -132,4 +144,4 @@ def _required_by(line: Line) -> Iterator[str]:
         if line.unlocks or line.fstype == "swap":
             yield "cryptsetup.target" if line.unlocks else "swap.target"
         else:
-            yield "remote-fs.target" if _is_remote(line) else "local-fs.target"
+            yield "remote-fs.target" if is_remote(line) else "local-fs.target"

@@ -6,16 +6,17 @@ from __future__ import annotations
 import contextlib
 import glob
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
-from enforcer._next_boot import layers, tables
+from enforcer._next_boot import essential, note, tables
 from enforcer._next_boot.boot import Boot, is_set
 from enforcer._next_boot.links import Links
+from enforcer._next_boot.note import LEASED, MANAGED, Note
 from enforcer._next_boot.tables import Bond, Line
 from enforcer.model.findings import Finding, finding
-from enforcer.model.resource import Device, DevNum
+from enforcer.model.resource import Device
 from enforcer.policy import spellings
 from enforcer.policy.engine import Guarding
 from enforcer.policy.rules import Policy
@@ -23,8 +24,6 @@ from enforcer.settings import Settings, StoreKind, ViewKind
 from enforcer.storage import nodes
 
 Counts = Callable[[Device, Line], bool]
-COMMAND = "enforcer setup --fstab"
-_ABSENT = Device(DevNum(0, 0), "", (), ())
 _AFTER_PACEMAKER = frozenset(f"x-systemd.{order}=pacemaker.service" for order in ("after", "requires", "wants"))
 
 
@@ -39,7 +38,6 @@ class EarlyUse:
     fails_with: str  # the place of a line that requires it, and without which the boot stops; else ""
     by_hand: str  # the remedy if the option would not help; else ""
     fault: str
-    needs_start: bool = False  # it lies on a held stack
 
     @property
     def target(self) -> str:
@@ -47,12 +45,11 @@ class EarlyUse:
 
     @property
     def remedy(self) -> str:
-        return self.by_hand or f"add the option {tables.OPTION} to {self.place}; this does it: {COMMAND}"
+        return self.by_hand or f"add the option {tables.OPTION} to {self.place}"
 
     def finding(self) -> Finding:
         said = f"{self.fault}: the next boot may {'end in emergency mode' if self.fails_with else 'go on without it'}"
-        remedy = self.by_hand or f"add the option {tables.OPTION}; this does it: {COMMAND}"
-        return finding("boot-fails" if self.fails_with else "boot-unmounted", self.target, said, remedy)
+        return finding("boot-fails" if self.fails_with else "boot-unmounted", self.target, said, self.remedy)
 
 
 def needs_lease(policy: Policy, guarding: Guarding, line: Line) -> bool:
@@ -81,42 +78,43 @@ def early_uses(
     devices: Sequence[Device],
     counts: Counts,
     resolve: Callable[[str], str] | None = None,
-    held: layers.ByDevice | None = None,
+    *,
+    starts_daemon: bool = False,
 ) -> list[EarlyUse]:
-    """List the early uses that count, and those of held stacks. Raises OSError.
+    """List the early uses that count. Raises OSError.
 
-    Without ``resolve``, no mounted filesystem is touched. Without ``held``, the hold counts as it is.
+    Without ``resolve``, no mounted filesystem is touched. ``starts_daemon``: there will be a note before the next boot.
     """
     if site.local_store and not site.pacemaker:
         return []  # the daemon grants these leases by itself, as soon as it runs
-    boot = read_boot(root, resolve)
-    finder = Finder(root, devices)
+    finder, boot = Finder(root, devices), read_boot(root, None, resolve)
+    leased = {x.disk for x in boot.lines if x.disk and (device := finder.find(x.disk)) and counts(device, x)}
+    if not leased:
+        return []
+    first = Note(needed=essential.data_paths(kubelet=essential.has_kubelet(root))) if starts_daemon else None
+    if note.has_generator(root) and (noted := note.read(root) or first):
+        # The daemon notes these disks before a policy takes effect under which they need a lease.
+        new = {disk: LEASED for disk in leased if noted.disks.get(disk) != MANAGED}
+        needed = {**noted.needed, **{x.target: boot.place(user) for x, (user, _) in boot.needed_early.items()}}
+        noted = noted._replace(disks={**noted.disks, **new}, needed=needed, refuses=True, pacemaker=site.pacemaker)
+        boot = read_boot(root, noted, resolve)
     disks = {line: device for line in boot.lines if line.disk and (device := finder.find(line.disk))}
-    counted = {line: device for line, device in disks.items() if counts(device, line)}
-    found = {use.line: use for use in (_of_leases(boot, site, disks, counted) if counted else ())}
-    held = layers.read(root) if held is None else held
-    for line in boot.lines:
-        stacks = [layer for layer in held.get(line.disk, ()) if not layer.is_plain]
-        if stacks and line not in boot.moved and boot.uses_unasked(line):
-            use = _too_early(boot, line, disks.get(line, _ABSENT), site, None)
-            fault = f"{use.place} needs the {stacks[0]}, which the hold keeps from starting by itself"
-            found[line] = replace(use, fault=fault, needs_start=True)
-    return [found[line] for line in boot.lines if line in found]
+    return _of_leases(boot, site, disks, {line: device for line, device in disks.items() if counts(device, line)})
 
 
-def read_boot(root: Path, resolve: Callable[[str], str] | None = None) -> Boot:
+def read_boot(root: Path, noted: Note | None, resolve: Callable[[str], str] | None = None) -> Boot:
     """Read the lines and units. Without ``resolve``, no mounted filesystem is touched. Raises OSError."""
-    return Boot(root, resolve or Links(root).resolve)
+    return Boot(root, resolve or Links(root).resolve, noted)
 
 
 def _of_leases(boot: Boot, site: Site, disks: dict[Line, Device], counted: dict[Line, Device]) -> list[EarlyUse]:
     absent = dict.fromkeys(line for line in boot.lines if line.disk and line not in disks)
-    if site.pacemaker:
-        waiting = boot.waiting(
-            x for x in boot.lines if _AFTER_PACEMAKER.intersection(x.options) and x not in boot.vital
-        )
-    else:  # a line with the option waits for the store only if its own disk may need a lease
-        waiting = boot.waiting(line for line in boot.moved if line in counted or line in absent)
+    # A line with the option waits for the store only if its own disk may need a lease.
+    first = [line for line in boot.moved if line in counted or line in absent]
+    if site.pacemaker:  # and it waits for Pacemaker only on a node with a note
+        after = (x for x in boot.lines if _AFTER_PACEMAKER.intersection(x.options) and x not in boot.vital)
+        first = [*after, *(first if boot.noted else ())]
+    waiting = boot.waiting(first)
     known = tables.dependents((line for line in boot.lines if line.unlocks), boot.lines, Bond.REQUIRES)
     unplaced = next((x for x in absent if x in boot.vital and x not in known and x.target != "/"), None)
     return [
@@ -145,17 +143,18 @@ def _too_early(boot: Boot, line: Line, device: Device, site: Site, unplaced: Lin
     fails_with = boot.place(boot.vital[line]) if line in boot.vital else ""
     fault = f"{place} uses {_target(line)} without waiting for {'Pacemaker' if site.pacemaker else 'the lease store'}"
     fault += f", and {fails_with} requires it" if fails_with not in ("", place) else ""
-    by_hand = _by_hand(boot, line, site)
-    if line.unlocks and unplaced and not by_hand:
-        by_hand = f"add the option {tables.OPTION} to {place}, and to {boot.place(unplaced)} if that disk lies on it"
-    return EarlyUse(line, place, device, line in boot.needed, fails_with, by_hand, fault)
+    remedy = by_hand(boot, line, site)
+    if line.unlocks and unplaced and not remedy:
+        remedy = f"add the option {tables.OPTION} to {place}, and to {boot.place(unplaced)} if that disk lies on it"
+    return EarlyUse(line, place, device, line in boot.needed, fails_with, remedy, fault)
 
 
 def _target(line: Line) -> str:
     return line.source if line.fstype == "swap" else line.target
 
 
-def _by_hand(boot: Boot, line: Line, site: Site) -> str:
+def by_hand(boot: Boot, line: Line, site: Site) -> str:
+    """Give the remedy for a line that does not wait, or "" if the option would do."""
     place, starter = boot.place(line), boot.starter(line) or line
     leave_out = ("disable {}" if boot.is_unit(starter) else "give {} the option noauto").format(boot.place(starter))
     if boot.is_unit(line) and line.fstype == "swap":
@@ -165,10 +164,12 @@ def _by_hand(boot: Boot, line: Line, site: Site) -> str:
     if site.pacemaker:
         return f"{leave_out}, and let a resource of Pacemaker start it"
     if boot.is_unit(line):
-        return f"replace {place} by a line of /etc/fstab with the option {tables.OPTION}"
+        return f"replace {place} by a line of /etc/fstab"
     if line in boot.needed_early:
         user, change = boot.needed_early[line]
-        return f"{boot.place(user)} needs {place} before the network, so {change}, then: {COMMAND}"
+        return f"{boot.place(user)} needs {place} before the network, so {change}"
+    if why := boot.obstacles.get(line):
+        return f"{place} must not wait, because {why}, so give its disk a rule in mode off, or move that data"
     return ""
 
 

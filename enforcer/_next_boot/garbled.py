@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 from enforcer._next_boot import tables
-from enforcer._next_boot.edit import line_of
 from enforcer.model import _pasted
 from enforcer.policy.match import ON_A_DEVICE
 
@@ -46,7 +45,7 @@ def read(root: Path) -> Iterator[Garbled]:
             for number, row in enumerate((root / "etc" / file.name).read_bytes().split(b"\n"), 1):
                 text = row.decode("utf-8", "surrogateescape")
                 if odd := next(filter(None, _mistakes(text, root, crypttab=crypttab)), ""):
-                    shown = line_of(_bytes(_pasted.plain(text)), crypttab=crypttab)
+                    shown = _line_of(_bytes(_pasted.plain(text)), crypttab=crypttab)
                     yield Garbled(f"{file}:{number}", odd, shown)
 
 
@@ -71,9 +70,14 @@ def _mistakes(text: str, root: Path, *, crypttab: bool) -> Iterator[str]:
 
 
 def _exists(field: str, root: Path) -> bool:
-    line = line_of(_bytes(f"{field} none"), crypttab=False)
+    line = _line_of(_bytes(f"{field} none"), crypttab=False)
     path = (line.disk or line.source) if line else ""
     return path.startswith("/") and os.path.lexists(f"{root}{path}")
+
+
+def _line_of(text: bytes, *, crypttab: bool) -> tables.Line | None:
+    """Read one line as the generator does, but follow no link."""
+    return next(iter(tables.parse_crypttab(text) if crypttab else tables.parse(text, str)), None)
 
 
 def _bytes(text: str) -> bytes:

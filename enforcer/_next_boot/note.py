@@ -27,7 +27,7 @@ class Note(NamedTuple):
     """The content of the file."""
 
     disks: Mapping[str, str] = {}  # LOCAL, LEASED or MANAGED, by the device path of a line or unit file
-    needed: Mapping[str, str] = {}  # the paths whose lines must never wait, each with the reason
+    needed: Mapping[str, str] = {}  # the paths whose lines must never wait, each with who needs it
     users: Mapping[str, Sequence[str]] = {}  # by mount point: the services that were seen using it, and may wait
     units: Mapping[str, Sequence[str]] = {}  # the unit files that wait, by mount point: source, type, options
     policy: Mapping[str, str] = {}  # a digest for each place of the policy that was judged
@@ -77,8 +77,8 @@ def read(root: Path) -> Note | None:
 
 def obstacles(lines: Sequence[Line], note: Note, prefix: str) -> dict[Line, str]:
     """Say for each line why it cannot wait by itself, or "" if it can."""
-    reasons = dict.fromkeys(("/boot", "/boot/efi"), "the system boots from it") | dict(note.needed)
-    above = {str(top): why for path, why in reasons.items() for top in (*Path(path).parents, path)}
+    paths = dict.fromkeys(("/boot", "/boot/efi"), "the system") | dict(note.needed)
+    above = {str(top): f"{who} needs {path}" for path, who in paths.items() for top in (*Path(path).parents, path)}
     needed = {line: above[line.target] for line in lines if line.target in above}
     first = tables.dependencies(needed, lines, Bond.FOLLOWS)
     troubles = tables.troubles(lines, prefix)
@@ -107,7 +107,7 @@ def adopt(lines: Sequence[Line], note: Note | None, prefix: str, *, unknown_too:
 
 
 def unit_lines(note: Note | None) -> list[Line]:
-    """Describe the unit files that wait as lines of fstab. Their numbers are negative, so that no line has them."""
+    """Describe the unit files that wait as lines of fstab. Their numbers are negative, and they have no fields."""
     units = sorted(note.units.items()) if note else []
     return [
         Line(-number, (), source, target, fstype, (*options.split(","), "_netdev", OPTION), False)

@@ -64,8 +64,8 @@ class Line(NamedTuple):
 
     @property
     def place(self) -> str:
-        """The file and the number of the line."""
-        return f"{CRYPTTAB if self.unlocks else FSTAB}:{self.number}"
+        """The file and the number of the line, or the unit file that it stands for."""
+        return f"{CRYPTTAB if self.unlocks else FSTAB}:{self.number}" if self.number >= 0 else self.unit
 
     @property
     def unit(self) -> str:

@@ -21,7 +21,8 @@ from enforcer.policy.rules import Policy
 
 def uses(node: ThisNode, counts: Counts, resolve: Callable[[str], str] | None = None) -> list[EarlyUse]:
     """List the early uses that count. Raises OSError."""
-    return early_uses(node.root, Site(node.alone, node.pacemaker), node.devices, counts, resolve)
+    site = Site(node.alone, node.pacemaker)
+    return early_uses(node.root, site, node.devices, counts, resolve, starts_daemon=node.starts_daemon)
 
 
 def guarding(policy: Policy, node: ThisNode, device: Device) -> Guarding:
@@ -55,4 +56,5 @@ def warnings_of(chosen: settings.Settings, root: Path = Path("/"), policy: Polic
         return []  # the daemon would not start, and says why
     site = Site.of(chosen)
     devices = this_node.devices(root, chosen)
-    return warnings(policy, ThisNode(devices, None, alone=site.local_store, root=root, pacemaker=site.pacemaker))
+    node = ThisNode(devices, None, alone=site.local_store, root=root, pacemaker=site.pacemaker, starts_daemon=True)
+    return warnings(policy, node)

@@ -11,7 +11,7 @@ from enum import StrEnum
 from pathlib import Path
 from shlex import quote
 
-from enforcer._next_boot.check import COMMAND, EarlyUse, needs_lease
+from enforcer._next_boot.check import EarlyUse, needs_lease
 from enforcer._next_boot.tables import Line
 from enforcer._planning import _boot_check, _failover_time
 from enforcer._planning.objections import Cause, objections
@@ -167,7 +167,7 @@ class Promotion:
             said += ", and may end in emergency mode" if any(use.fails_with for use in uses) else ""
             remedies = [use.by_hand for use in uses if use.by_hand]
             if places := [use.place for use in uses if not use.by_hand]:
-                remedies.append(f"add the option x-enforcer to {some(places)}; this does it: {COMMAND}")
+                remedies.append(f"add the option x-enforcer to {some(places)}")
             yield Skipped(name, Reason.FSTAB, said, f"{'; '.join(remedies)}, then: {_AGAIN}")
 
     def _may_be_shared(self, policy: Policy, device: Device) -> bool:

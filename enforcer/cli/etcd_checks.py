@@ -144,6 +144,6 @@ def other_clusters(chosen: Settings, found: Visit) -> Iterator[str]:
 
 def next_boot(policy: Policy, devices: Sequence[Device], root: Path) -> Iterator[str]:
     """Yield a note for each use of a guarded disk at boot that does not wait for the store."""
-    for use in early_uses(root, Site(), devices, lambda device, _: guards(policy, device).guarded):
+    for use in early_uses(root, Site(), devices, lambda device, _: guards(policy, device).guarded, starts_daemon=True):
         danger = f"{use.place} does not wait for etcd, so an enforcing rule may refuse {use.target} at boot"
         yield f"{danger}; if the disk is shared: {use.remedy}"

@@ -40,6 +40,7 @@ from enforcer.daemon.fencing import wiring as fencing_wiring
 from enforcer.daemon.files import Files
 from enforcer.daemon.gate import Gate
 from enforcer.daemon.health import wiring as health_wiring
+from enforcer.daemon.homes import wiring as homes_wiring
 from enforcer.daemon.judging import wiring as judging_wiring
 from enforcer.daemon.judging.selftest_verb import SelftestVerb
 from enforcer.daemon.kubernetes import wiring as kubernetes_wiring
@@ -177,7 +178,9 @@ async def put_together(
     reserving = await stack.enter_async_context(reserving_wiring.wired(base, core))
     mounted = mounted_wiring.wire(base, core)
     warnings = health_wiring.wire_warnings(base, core, lambda: configuration.taken.settings.store)
-    hold = hold_wiring.wire(base, core)
+    hold = hold_wiring.wire(base, core, lambda: cib.last_heard)
+    assert leasing.peer_uses is not None
+    homes = homes_wiring.wire(base, core, hold, lvm.volumes.groups, in_the_way, leasing.peer_uses)
     report = health_wiring.make_report(
         base, core, sections, accept, lambda: [*warnings.findings(), *hold.findings(), *cib.found]
     )
@@ -192,6 +195,7 @@ async def put_together(
         report,
         leasing.peer_uses,
         disk_leases,
+        homes.entries,
     )
     queries = stack.enter_context(queries_wiring.wired(base, core, rounds.conflicts, report.unasked, mounted.places))
     features: Feature = together(
@@ -201,14 +205,22 @@ async def put_together(
     features = together(outdated, features)  # first: a listener that fails ends the round
     features = together(features, Feature(status=(memory.status,), on_look=(memory.hear,), early_loops=(memory.run,)))
     pending = Pending(base.settings, files, core.session, policy_given=start.policy_given)
-    features = together(features, warnings, hold, cib_wiring.wire(cib, view))
+    features = together(features, warnings, homes, hold, cib_wiring.wire(cib, view))
     features = together(features, Feature(status=(pending.status,), loops=(files.run,)))
 
     # The parts that stand in front of all features.
     reconciler = rounds.reconciler_for(features)
     selftest = SelftestVerb(devices, base.recorder, base.settings.paths, to_all(*features.on_kernel_event))
-    reload = Reload(configuration, base.policy, kernel.tables, devices, core.uncounted, base.recorder, pending.settings)
-    assert leasing.peer_uses is not None
+    reload = Reload(
+        configuration,
+        base.policy,
+        kernel.tables,
+        devices,
+        core.uncounted,
+        base.recorder,
+        pending.settings,
+        hold.note_lines,
+    )
     blockers = Blockers(base.me, base.store, base.store_state, devices, rounds.conflicts, leasing.peer_uses).as_leases
     health = health_wiring.wire(
         base, report, accept, status=status, reload=reload.answer, blockers=blockers, places=mounted.places

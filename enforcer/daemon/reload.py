@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 
 from enforcer.cluster import _offers
@@ -84,10 +84,11 @@ class Reload:
         devices: Devices,
         uncounted: UncountedUses,
         recorder: Recorder,
-        pending: Callable[[], list[dict[str, object]]] = list,
+        pending: Callable[[], list[dict[str, object]]],
+        prepare: Callable[[], Awaitable[None]],
     ) -> None:
-        """``pending()``: the changed settings that no reload applies."""
-        self._pending = pending
+        """``pending()``: the changed settings that no reload applies. ``prepare()`` precedes a new policy."""
+        self._pending, self._prepare = pending, prepare
         self._configuration, self._policy, self._tables = configuration, policy, tables
         self._devices, self._uncounted, self._recorder = devices, uncounted, recorder
         self._turn = asyncio.Lock()
@@ -106,6 +107,7 @@ class Reload:
                 why = error.for_journal()
                 log.error("the policy was not reloaded, generation %d stays in force: %s", generation, why)
                 raise
+            await self._prepare()
             self._policy.now = policy
             tell_fstypes(policy, self._tables)
             self._tables.configure(unknown_allow=int(policy.defaults.unknown is Implicit.PERMIT))

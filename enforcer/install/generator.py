@@ -42,7 +42,7 @@ from enforcer._next_boot.tables import (
     unit_name,
     with_dependents,
 )
-from enforcer.install import crash_kernel, mount_points, ungated
+from enforcer.install import crash_kernel, home_units, mount_points, ungated
 from enforcer.install.drop_ins import drop_in, mask
 from enforcer.install.ungated import _COMMAND, _is_alone, _switch_now
 
@@ -196,7 +196,7 @@ def _free_remote_target(waiting: set[Line], early: Path) -> None:
 def _free_early_targets(waiting: set[Line], directory: Path) -> None:
     """Keep an early target from waiting for a line that it wants. It waits for each with default dependencies."""
     for line in waiting:
-        if line.wanted_early:
+        if line.wanted_early or not line.fields:  # a unit file cannot be written again with _netdev
             after = "After=network.target network-online.target remote-fs-pre.target"
             drop_in(directory, line.unit, "late", *_NO_DEFAULTS, after)
 
@@ -255,6 +255,7 @@ def generate(
     try:
         if (etc / f"{_HOLD}.conf").exists():
             _serve_hold(lines, normal, prefix, etc)
+            home_units.generate(etc.parent, normal)
         waiting = yield from _order_all(lines, changed, normal, early, prefix, switches, asks=not is_ungated)
         for old in (old for new, old in changed.items() if new.options[-1] == "noauto"):
             _leave_out(old, early)

@@ -205,3 +205,10 @@ def _rule_form(rule: Rule) -> dict[str, object]:
         **({} if rule.pool_lease else {"pool_lease": False}),
         **({"copy": True} if rule.copy else {}),
     }
+
+
+def can_refuse(policy: Policy) -> bool:
+    """Tell whether a rule or a default may refuse a disk that the daemon can describe."""
+    defaults = policy.defaults
+    shared = defaults.multi_attached in (MultiAttached.REFUSE, MultiAttached.LEASE)
+    return shared or defaults.implicit is Implicit.REFUSE or any(x.mode is RuleMode.ENFORCE for x in policy.rules)

@@ -41,6 +41,7 @@ class CibWatch:
         self._locate = locate
         self._groups = groups
         self._resources: Sequence[Managed] = ()
+        self.last_heard: Sequence[Managed] | None = None  # however old
         self._heard_s = -math.inf  # clock of the loop
         self._looking: asyncio.Task[None] | None = None
         self._results = LookResults("resource-disk-unguarded", "the disks of Pacemaker's resources")
@@ -52,6 +53,7 @@ class CibWatch:
     def hear(self, resources: Sequence[Managed]) -> None:
         """Take note of a read of the CIB."""
         self._resources, self._heard_s = resources, asyncio.get_running_loop().time()
+        self.last_heard = resources
 
     async def run(self, ask: Callable[[], Awaitable[object]]) -> None:
         """For ever. ``ask()`` makes the view read Pacemaker."""

@@ -1,44 +1,58 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Keeps the list of the hold and its findings up to date, and answers the verbs ``hold`` and ``hold-layers``."""
+"""Keeps the note of the lines, the list of the hold and its findings up to date, and answers their verbs."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from enforcer._hold import stages, switch, udev
+from enforcer._hold import listing, switch, udev
 from enforcer._hold.exposure import CODE, HOLD_OFF
-from enforcer._hold.listing import COMMAND, LIST, Listing
+from enforcer._hold.listing import COMMAND, LIST, SCRIPT, Listing
 from enforcer._hold.survey import Seen, Survey
-from enforcer._next_boot import layers
+from enforcer._next_boot import layers, note
+from enforcer._next_boot.boot import Boot
 from enforcer.cluster.view import ClusterView, Use
+from enforcer.daemon._hold import notes
 from enforcer.daemon._hold.labels import Labels
-from enforcer.daemon._hold.looks import Look, Node
+from enforcer.daemon._hold.looks import Cluster, Look, Node
+from enforcer.daemon._hold.new_luns import NewLuns
+from enforcer.daemon._hold.note_file import NoteFile
 from enforcer.daemon.control import Answer
 from enforcer.daemon.reporting._look_results import LookResults
 from enforcer.linux.distribution import text_of
 from enforcer.model.errors import EnforcerError
 from enforcer.model.findings import Finding, finding, some
 from enforcer.model.resource import UseKind
+from enforcer.policy.rules import Policy, can_refuse
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.ticks import tick
 
+if TYPE_CHECKING:
+    from enforcer.cluster.manager.pacemaker_configuration import Managed
+
 log = logging.getLogger(__name__)
-_EVERY_S, _WITHOUT_HOLD_S = 9.0, 63.0  # for a look at what may have changed; multiples of the other loops' periods
+_EVERY_S = 9.0  # for a look at what may have changed; a multiple of the other loops' periods
 _AGAIN_S = 630.0  # for a look although nothing has changed here
 _WAIT_S = 1.5  # a disk may hang
+_NOTE_S = 5.0  # for a note at a reload or the stop
 _STOP_S = 5.0
 _MOST_DISKS = 1000  # in one record of the audit log
-_FILES = ("boot", "etc/fstab", "etc/crypttab", "etc/mdadm/mdadm.conf", "etc/mdadm.conf", "etc/lvm/lvm.conf", LIST)
+_FILES = ("boot", "etc/fstab", "etc/crypttab", "etc/mdadm/mdadm.conf", "etc/mdadm.conf", "etc/lvm/lvm.conf")
+_OWN_FILES = (LIST, note.FILE, switch.DECLINED, udev.RUN)
 Notice = Callable[[str, str, Mapping[str, object]], None]
 
 
 class Upkeep:
-    """``audit_only``: the policy in force is not the site's, so the list stays as it is."""
+    """``audit_only``: the policy in force is not the site's, so the note and the list stay as they are.
+
+    ``resources()`` returns Pacemaker's, or None if it has not told them yet.
+    """
 
     def __init__(
         self,
@@ -46,18 +60,25 @@ class Upkeep:
         devices: Devices,
         policy: CurrentPolicy,
         labels: Labels,
+        note_file: NoteFile,
+        new_luns: NewLuns,
         view: ClusterView,
+        resources: Callable[[], Sequence[Managed] | None],
         notice: Notice,
         *,
         audit_only: bool,
     ) -> None:
         self._node, self._root, self._devices, self._policy = node, node.root, devices, policy
         self._labels, self._view, self._notice, self._audit_only = labels, view, notice, audit_only
+        self._note_file, self._new_luns, self._resources = note_file, new_luns, resources
+        self._listeners: list[Callable[[Look], Awaitable[None]]] = []
         self._is_lone = node.site.local_store and not node.site.pacemaker
         self._turn = asyncio.Lock()
         self._wanted = asyncio.Event()
         self._done = asyncio.Event()  # of the next look that begins
-        self._is_used = False  # udev runs on this node
+        self._noting = asyncio.Lock()  # not the lock of a look, which may wait for a disk
+        self._has_udev = False
+        self._is_used = False  # udev runs on this node, or it has the generator
         self._is_on = False
         self._rest_until_s = 0.0
         self._told: set[str] = set()
@@ -67,6 +88,10 @@ class Upkeep:
     def found(self) -> list[Finding]:
         return self._results.found
 
+    def after_look(self, listener: Callable[[Look], Awaitable[None]]) -> None:
+        """Call this after each look while the hold is on."""
+        self._listeners.append(listener)
+
     async def start(self) -> None:
         """End the wait for the gate. That is done also without a list, so that a later one takes no disk away."""
         if udev.runs(self._root) or switch.is_on(self._root):
@@ -74,7 +99,8 @@ class Upkeep:
                 await asyncio.to_thread(udev.release, self._root)
             except OSError as error:
                 log.error("cannot give the held disks to systemd: %s", error)
-            self._is_used = True
+            self._has_udev = True
+        self._is_used = self._has_udev or note.has_generator(self._root)
 
     async def run(self) -> None:
         """Look when somebody wants it. While nothing has changed here, that takes a tenth of the time at most."""
@@ -97,12 +123,15 @@ class Upkeep:
             if (now != before or clock() >= again_s) and clock() >= self._rest_until_s:
                 before, again_s = now, clock() + _AGAIN_S
                 await self._next_look()
-            await tick(_EVERY_S if self._is_on else _WITHOUT_HOLD_S)
+            if self._is_lone:
+                return
+            await tick(_EVERY_S)
 
     async def _inputs(self) -> tuple[object, ...]:
         devices = self._devices
-        files = await asyncio.to_thread(_versions, self._root)
-        return files, self._policy.now.generation, devices.changes, devices.catalogue.judgements, devices.seen_unknown()
+        files = await asyncio.to_thread(_versions, self._root, self._node.policy_places)
+        of_cluster = devices.seen_unknown(), self._new_luns.settled, self._resources()
+        return files, self._policy.now.generation, devices.changes, devices.catalogue.judgements, of_cluster
 
     async def look(self) -> None:
         """Bring the files and ``found`` up to date, unless that takes long."""
@@ -111,11 +140,29 @@ class Upkeep:
                 await self._next_look()
 
     async def stop(self) -> None:
-        """Write the list once more, because fstab may have been edited just before a reboot."""
+        """Write the files once more, because fstab may have been edited just before a reboot."""
+        await self.note_lines()
         if self._is_on and not self._is_lone:
             with contextlib.suppress(TimeoutError, OSError):
                 async with asyncio.timeout(_STOP_S):
-                    await self._write()
+                    await self._write(is_last=True)
+
+    async def note_lines(self) -> None:
+        """Write the note for the policy's files as they are now. This reads no disk, and asks no other program."""
+        if not self._is_used or self._is_lone or self._audit_only:
+            return
+
+        def write(survey: Survey, boot: Boot) -> None:
+            file = self._note_file
+            facts = notes.Facts(file.policies(policy), file.last_services(boot), self._node.site.pacemaker, resources)
+            file.write(notes.make(survey, boot, layers.read(self._root), facts, file.read()))
+
+        try:
+            async with asyncio.timeout(_NOTE_S), self._noting:
+                policy, resources = self._policy.now, self._resources()
+                await asyncio.to_thread(write, *await self._survey())
+        except OSError as error:  # the generator then sees that the note is of another policy
+            log.error("cannot note which lines of fstab need a lease: %s", str(error) or "timed out")
 
     async def _next_look(self) -> None:
         if self._is_used:
@@ -134,41 +181,76 @@ class Upkeep:
         self._results.replace(found)
 
     async def _findings(self) -> list[Finding]:
-        self._is_on = await asyncio.to_thread(switch.is_on, self._root)
         if self._is_lone:
-            if self._is_on:
+            await asyncio.to_thread(self._note_file.remove)
+            if await asyncio.to_thread(switch.is_on, self._root):
                 await asyncio.to_thread(switch.write, self._root, Listing(), {})
             return []
-        kinds = await asyncio.to_thread(stages.kinds_of, self._root)
-        if not (self._is_on or kinds):
+        look = await self._write()
+        if self._devices.seen_unknown() or not self._has_udev:
             return []
-        if (look := await self._write()) is None:
-            return []
-        return await asyncio.to_thread(lambda: look.exposure.findings() + (look.unplaced() if self._is_on else []))
+        return await asyncio.to_thread(lambda: look.exposure.findings() + (look.findings() if self._is_on else []))
 
-    async def _write(self, *, turn_on: bool = False) -> Look | None:
-        """Until the store has answered once, every LUN counts as shared, and would be held."""
-        if self._devices.seen_unknown():
-            return None
+    async def _write(self, *, turn_on: bool = False, anew: bool = False, is_last: bool = False) -> Look:
+        """Write the note, and then the list. Until the store has answered once, every LUN would be held."""
         async with self._turn:
-            look = await self._look(anew=turn_on)
-            if turn_on or (self._is_on and not self._audit_only):
-                await asyncio.to_thread(switch.write, self._root, look.listing, look.memory, turn_on=turn_on)
-                self._is_on = True
-            if self._is_on:
+            self._is_on = await asyncio.to_thread(switch.is_on, self._root)
+            writes_list = not (self._devices.seen_unknown() or self._audit_only)
+            turn_on = writes_list and (turn_on or await asyncio.to_thread(self._wants_hold, self._policy.now))
+            look = await self._look(holds=self._is_on or turn_on, anew=anew, is_last=is_last)
+            if writes_list and (self._is_on or turn_on):
+                self._is_on = await asyncio.to_thread(
+                    switch.write, self._root, look.listing, look.memory, turn_on=turn_on
+                )
+            if not is_last:
+                await asyncio.to_thread(self._note_file.reload_systemd)
+            if writes_list and not is_last:
+                await asyncio.to_thread(udev.start_new, self._root, look.plan.is_free)
+            if self._is_on and not self._devices.seen_unknown():
                 await self._record(look)
+                for hear in self._listeners:
+                    await hear(look)
         return look
 
-    async def _look(self, *, anew: bool, with_audit: bool = False) -> Look:
+    def _wants_hold(self, policy: Policy) -> bool:
+        root = self._root
+        can_hold = self._has_udev and (root / SCRIPT).exists() and note.has_generator(root)
+        return can_hold and can_refuse(policy) and not switch.is_declined(root)
+
+    async def _survey(self) -> tuple[Survey, Boot]:
         devices = {dev: Seen(known.device, known.facts) for dev, known in self._devices.known.items()}
-        survey, boot = await asyncio.to_thread(self._node.survey, self._policy.now, devices, with_audit=with_audit)
-        wanted = await asyncio.to_thread(survey.to_read)
-        read = await self._labels.of(wanted, anew=anew)
-        survey.unread = {device.dev for device in wanted} - read.keys()
-        survey.members = {dev: member for dev, member in read.items() if member}
-        survey.members |= await asyncio.to_thread(survey.members_on_volumes)
-        managed = await self._managed(survey) if self._node.site.pacemaker and (self._is_on or anew) else {}
-        return await asyncio.to_thread(Look, self._node, survey, boot, dict(self._devices.seen()), managed)
+        return await asyncio.to_thread(self._node.survey, self._policy.now, devices)
+
+    async def _look(self, *, holds: bool, anew: bool, is_last: bool) -> Look:
+        """Take a look, and write its note."""
+        node, file, new = self._node, self._note_file, self._new_luns.now()
+        survey, boot = await self._survey()
+        if self._has_udev:
+            wanted = await asyncio.to_thread(survey.to_read)
+            read = await self._labels.of(wanted, anew=anew)
+            survey.unread = {device.dev for device in wanted} - read.keys()
+            survey.members = {dev: member for dev, member in read.items() if member}
+            survey.members |= await asyncio.to_thread(survey.members_on_volumes)
+        managed = await self._managed(survey) if node.site.pacemaker and holds else {}
+        if node.site.pacemaker and self._resources() is None and not is_last:
+            await self._view.health()
+        if is_last:
+            services = await asyncio.to_thread(file.last_services, boot)
+        else:
+            services = await asyncio.to_thread(file.services, boot, anew=anew)
+
+        def look(seen_by: Mapping[str, frozenset[str]], resources: Sequence[Managed] | None) -> Look:
+            # The first list has only what udev has started before, so it takes no disk away while the store is down.
+            is_first = not listing.parse(text_of(self._root / LIST)).unseen
+            cluster = Cluster(seen_by, frozenset() if is_first else new, managed)
+            facts = notes.Facts(file.policies(survey.policy), services, node.site.pacemaker, resources)
+            made = Look(node, survey, boot, cluster, facts, file.read(), holds=holds)
+            if not self._audit_only:
+                file.write(made.note)
+            return made
+
+        async with self._noting:
+            return await asyncio.to_thread(look, dict(self._devices.seen()), self._resources())
 
     async def _managed(self, survey: Survey) -> dict[str, bool]:
         """Ask Pacemaker which groups it moves. Those of which it cannot tell now are left out."""
@@ -186,32 +268,30 @@ class Upkeep:
             self._notice("hold", said, {"disks": new[:_MOST_DISKS], "count": len(new)})
 
     async def answer(self, request: Mapping[str, object]) -> Answer:
-        """Say what the hold would change, and with ``turn_on`` switch it on if no line is in the way."""
+        """Bring the files up to date, and tell what is held. ``turn_on`` switches the hold on whatever the policy."""
         self._check_can_hold()
+        turn_on = request.get("turn_on") is True
         try:
-            async with self._turn:
-                look = await self._look(anew=True, with_audit=request.get("with_audit") is True)
-            stopped, obstacles = await asyncio.to_thread(lambda: (look.stopped(), look.obstacles()))
-            if request.get("turn_on") is True and not obstacles:
-                await asyncio.to_thread(udev.release, self._root)
-                await self._write(turn_on=True)
-            exposed = await asyncio.to_thread(look.exposure.findings)
-            unplaced = await asyncio.to_thread(look.unplaced)
+            if turn_on:
+                await asyncio.to_thread(switch.accept, self._root)
+            look = await self._write(turn_on=turn_on, anew=True)
+            found = await asyncio.to_thread(lambda: look.exposure.findings() + (look.findings() if self._is_on else []))
+            stopped, disks = await asyncio.to_thread(lambda: (look.stopped(), look.held_disks()))
         except OSError as error:
             raise EnforcerError(f"{error.filename}: {error.strerror}", hint=f"fix that, then: {COMMAND}") from None
-        self._wanted.set()
-        return {
-            "stacks": stopped,
-            "disks": sorted(await asyncio.to_thread(look.held_disks)),
-            "obstacles": obstacles,
-            "findings": [each.as_json() for each in (*exposed, *unplaced)],
-        }
+        self._results.replace(found)
+        return {"on": self._is_on, "stacks": stopped, "disks": sorted(disks), "findings": [x.as_json() for x in found]}
+
+    async def lines(self, _request: Mapping[str, object]) -> Answer:
+        """Bring the note up to date."""
+        await self.note_lines()
+        return {}
 
     def _check_can_hold(self) -> None:
         if self._is_lone:
             said = "this node has no other node to keep a stack from, because its lease store is sqlite"
             raise EnforcerError(said, hint="if other nodes see its disks, choose a shared store with kind in [store]")
-        if not self._is_used:
+        if not self._has_udev:
             raise EnforcerError("udev did not run when enforcerd started", hint="start udev, and restart enforcerd")
         if self._audit_only:
             raise EnforcerError("enforcerd only records, so it cannot tell the enforced disks", hint="enforcer status")
@@ -227,9 +307,9 @@ class Upkeep:
         return {"layers": found.get(device) if await asyncio.to_thread(switch.is_on, self._root) else ()}
 
 
-def _versions(root: Path) -> list[int]:
+def _versions(root: Path, places: Sequence[str]) -> list[int]:
     found = []
-    for name in _FILES:
+    for name in (*_FILES, *_OWN_FILES, *places):
         with contextlib.suppress(OSError):
             found.append((root / name).stat().st_ctime_ns)
     return found

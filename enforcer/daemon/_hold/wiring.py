@@ -3,35 +3,63 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING
 
 from enforcer._next_boot.check import Site
 from enforcer.daemon._hold.labels import Labels
-from enforcer.daemon._hold.looks import Node
+from enforcer.daemon._hold.looks import Look, Node
+from enforcer.daemon._hold.new_luns import NewLuns
+from enforcer.daemon._hold.note_file import NoteFile
 from enforcer.daemon._hold.upkeep import Upkeep
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
+from enforcer.linux.systemd import Systemd
 from enforcer.model.findings import Finding
+
+if TYPE_CHECKING:
+    from enforcer.cluster.manager.pacemaker_configuration import Managed
 
 
 @dataclass(frozen=True, kw_only=True)
 class Hold(Feature):
-    """``look`` brings the list and the findings up to date."""
+    """``look`` brings the files and the findings up to date, and ``note_lines`` only the note."""
 
     look: Callable[[], Awaitable[None]]
+    note_lines: Callable[[], Awaitable[None]]
+    after_look: Callable[
+        [Callable[[Look], Awaitable[None]]], None
+    ]  # adds a listener; Feature has on_look for the store
     findings: Callable[[], list[Finding]]
 
 
-def wire(base: Base, core: Core) -> Hold:
-    settings, start = base.settings, base.start
-    node = Node(start.root, base.run_dir, Site.of(settings), base.volume_maps.whole_groups, settings.store.device)
-    labels, notice = Labels(base.disks), base.recorder.notice
-    upkeep = Upkeep(node, core.devices, base.policy, labels, core.view, notice, audit_only=start.audit_only)
+def wire(base: Base, core: Core, resources: Callable[[], Sequence[Managed] | None]) -> Hold:
+    settings, start, places = base.settings, base.start, tuple(map(str, base.settings.paths.policy_dirs))
+    whole = base.volume_maps.whole_groups
+    node = Node(start.root, base.run_dir, Site.of(settings), whole, settings.store.device, places)
+    new_luns = NewLuns(core.devices)
+    upkeep = Upkeep(
+        node,
+        core.devices,
+        base.policy,
+        Labels(base.disks),
+        NoteFile(start.root, places, partial(Systemd, root=start.root)),
+        new_luns,
+        core.view,
+        resources,
+        base.recorder.notice,
+        audit_only=start.audit_only,
+    )
     return Hold(
         look=upkeep.look,
+        note_lines=upkeep.note_lines,
+        after_look=upkeep.after_look,
         findings=lambda: upkeep.found,
-        acting={"hold": upkeep.answer, "hold-layers": upkeep.layers},
+        acting={"hold": upkeep.answer, "hold-layers": upkeep.layers, "note-lines": upkeep.lines},
+        on_look=(new_luns.round_begins,),
+        on_leases=(new_luns.round_has_ended,),
         on_start=(upkeep.start,),
         on_stop=(upkeep.stop,),
         loops=(upkeep.run, upkeep.watch),

@@ -33,7 +33,7 @@ def leased_targets(root: Path) -> Iterator[Finding]:
     targets = [*_of_debian(root), *_of_red_hat(root)]
     if not targets or (noted := note.read(root)) is None:
         return
-    lines = read_boot(root).lines
+    lines = read_boot(root, None).lines
     system = tables.system_disks(lines, sys.prefix)
     disks = {disk for disk, need in noted.disks.items() if need != note.LOCAL and disk not in system}
     leased = tables.dependents((line for line in lines if line.disk in disks), lines, Bond.SHARES)

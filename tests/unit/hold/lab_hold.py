@@ -19,8 +19,9 @@ from lab_daemon import SETTINGS, Lab
 from lab_day import ROOT, enforcer
 
 from enforcer import settings
-from enforcer._hold import listing
+from enforcer._hold import listing, switch, system_stacks
 from enforcer._hold.listing import LIST, SCRIPT, dashed
+from enforcer._hold.rebuilding import Rebuilder
 from enforcer._planning import this_node
 from enforcer.cli import _hold, arguments, main
 from enforcer.cluster.sqlite_store import SqliteStore
@@ -48,6 +49,8 @@ ARRAY = UUID("11111111-2222-3333-4444-555555555555")
 CACHED = UUID(int=6)
 STARTERS = {f"usr/lib/udev/rules.d/{name}.rules": "RUN" for name in ("64-md-raid-assembly", "69-lvm", "69-bcache")}
 DRACUT = {"usr/lib/dracut-lib.sh": "#"}
+INITRAMFS_TOOLS = {"conf/initramfs.conf": "#"}
+SYSTEM = "system-stacks"  # what the stand-in for the image's script lists; without this file, it fails
 POOL = (Volume("pool", "thin-pool", ("pool_tmeta", "pool_tdata")), Volume("pool_tmeta"), Volume("pool_tdata"))
 THIN = (Volume("plain"), Volume("thin", "thin", ("pool",)), *POOL)
 _parser = cache(arguments.parser)
@@ -213,14 +216,16 @@ class Node(Host):
         self.tools: list[list[str]] = []  # the commands that have built an initramfs
         self.tool_status = 0
         self.shared: list[str] = []  # the LUNs that another node sees
-        self.in_image = dict(STARTERS)
+        self.in_image = STARTERS | INITRAMFS_TOOLS
         self.has({**STARTERS, SCRIPT: "", "usr/lib/modules/6.12/modules.dep": "", "usr/sbin/mkinitramfs": ""})
+        self.has({system_stacks.SCRIPT: f'cat "$ENFORCER_ROOT/{SYSTEM}"\n', SYSTEM: "", "usr/bin/dracut": ""})
+        self.has({"usr/lib/systemd/system-generators/enforcer-fstab-generator": ""})
         self.policy(SAN)
         (where / "enforcer.toml").write_text(SETTINGS.format(where=where))
         self.settings = settings.load(where / "enforcer.toml")
         self.set("store", kind=StoreKind.EXTERNAL, schema=2)
-        run, look = _hold.run, this_node.look
-        patch.setattr(_hold, "run", lambda options, output: run(options, output, self.root, self._tool))
+        look = this_node.look
+        patch.setattr(_hold, "rebuilder", lambda _: self.rebuilder())
         patch.setattr(main, "parser", _parser)
         patch.setattr(settings, "load", lambda *_, **__: self.settings)
         patch.setattr(settings, "for_repair", lambda *_, **__: self.settings)
@@ -278,7 +283,14 @@ class Node(Host):
 
     def hold(self):
         """Switch the hold on, and leave the initramfs as it is."""
-        assert self.ask("hold", turn_on=True)["obstacles"] == []
+        switch.accept(self.root)
+        self.ask("hold", turn_on=True)
+        assert switch.is_on(self.root)
+        return self
+
+    def without_hold(self):
+        """Keep the daemon from switching the hold on."""
+        switch.decline(self.root)
         return self
 
     def findings(self):
@@ -296,21 +308,28 @@ class Node(Host):
         return listing.parse((self.root / LIST).read_text())
 
     def build(self, files=None, into=None):
-        """Build the initramfs, with the list if there is one."""
-        held = {LIST: (self.root / LIST).read_text()} if (self.root / LIST).exists() else {}
+        """Build the initramfs. As by the real hooks, it gets the hold if that is on and the system is known."""
+        held = {}
+        if switch.is_on(self.root) and (self.root / SYSTEM).exists():
+            copies = {system_stacks.SCRIPT: system_stacks.SCRIPT, system_stacks.IN_IMAGE: SYSTEM}
+            held = {path: (self.root / source).read_text() for path, source in copies.items()}
         self.write(
             "new", archive({path: text.encode() for path, text in {**self.in_image, **held, **(files or {})}.items()})
         )
-        (self.root / "boot").mkdir(exist_ok=True)
-        (self.root / "new").rename(into or self.root / IMAGE)
+        (target := self.root / (into or IMAGE)).parent.mkdir(parents=True, exist_ok=True)
+        (self.root / "new").rename(target)
         return self
 
+    def rebuilder(self):
+        return Rebuilder(self.root, self._tool, lambda _: None)
+
     def _tool(self, command):
+        """Stand in for the tools. One that fails leaves half a file. The hooks of the boot loader really run."""
         self.tools.append([*command])
-        if command[0] != "dracut" and not self.tool_status:
-            self.build()
-        elif command[0] == "dracut":
-            self.build(into=Path(command[2]))
+        if command[0] == "run-parts":
+            return subprocess.call(command)
+        if command[-1] != "reload":
+            self.build(into=Path(command[-2]))
             if self.tool_status:
-                Path(command[2]).unlink()
+                os.truncate(command[-2], 100)
         return self.tool_status

@@ -8,7 +8,8 @@ import json
 import pytest
 from lab_hold import ARRAY, SAN, THIN, rule, wwn
 
-from enforcer._hold.listing import LIST, dashed
+from enforcer._hold import switch
+from enforcer._hold.listing import LIST, SCRIPT, dashed
 from enforcer._next_boot import layers
 from enforcer.settings import StoreKind
 from tools.rig.labels import Volume, lvm_id
@@ -40,7 +41,12 @@ def test_the_enforced_disks_are_held_also_if_the_daemon_has_never_seen_them(node
         node.start()
     names = node.disk("sda"), node.partition("sda", 1), node.partition("sda", 2), node.disk("sdb", wire="session1")
     for policy, verdicts in POLICIES.items():
-        assert node.policy(policy).hold().verdicts(*names) == verdicts, policy
+        found = node.policy(policy).hold().verdicts(*names)
+        if has_seen:
+            assert found == verdicts, policy
+        else:  # only a rule that fits frees it
+            assert all(x == "hold" for x, y in zip(found.split(), verdicts.split(), strict=True) if y == "hold")
+    assert node.policy(rule("off", "wwn-*")).hold().verdicts(*names) == "free free free free"
 
 
 def test_a_disk_that_no_mask_of_sysfs_can_name_is_listed_stays_while_it_is_absent_and_leaves_with_its_rule(node):
@@ -146,7 +152,7 @@ def test_a_rule_for_a_group_holds_its_disk_also_while_no_volume_runs_and_no_othe
     assert node.verdicts("sda") == "hold"
     node.remove("sda")
     node.start().findings()
-    assert node.verdicts(node.disk("sda"), node.disk("sdb")) == "hold free"
+    assert node.verdicts(node.disk("sda")) == "hold" and "NEW" not in node.event("sda")
     node.policy().findings()
     assert node.verdicts("sda") == "free"
 
@@ -173,11 +179,19 @@ def test_a_daemon_that_only_records_leaves_the_list_alone(node):
     assert node.listing() == before and node.verdicts("sda") == "hold"
 
 
-def test_an_upgrade_alone_writes_no_list(node):
+def test_the_daemon_switches_the_hold_on_once_something_can_be_refused_unless_it_was_declined(node):
     node.mirror(node.disk("sda"))
-    assert node.found() == [("boot-starts-stack", "books")]
-    node.stop()
-    assert [file.name for file in (node.root / "etc/udev").iterdir()] == ["udev.conf"]
+    node.policy("[defaults]\nmulti_attached = 'audit'\n", rule("audit", "wwn-*")).findings()
+    assert not switch.is_on(node.root)
+    assert node.policy(SAN).found() == [] and node.verdicts("sda") == "hold"
+    switch.decline(node.root), switch.turn_off(node.root)
+    assert node.start().found() == [("boot-starts-stack", "books")] and node.verdicts("sda") == "free"
+
+
+def test_a_node_without_the_script_gets_no_list(node):
+    node.mirror(node.disk("sda"))
+    (node.root / SCRIPT).unlink()
+    assert node.found() == [("boot-starts-stack", "books")] and not switch.is_on(node.root)
 
 
 def test_a_lone_node_has_no_hold_and_no_finding_also_if_it_was_in_a_cluster(node):
@@ -252,14 +266,13 @@ def test_only_a_rule_in_mode_off_for_its_whole_group_frees_an_array(node, mask, 
     assert node.policy(rule("off", mask), SAN).hold().verdicts("sda") == verdict
 
 
-def test_a_required_line_whose_device_may_lie_in_a_stopped_stack_keeps_the_hold_off(node):
+def test_a_line_whose_device_may_lie_in_a_stopped_stack_is_a_finding_and_frees_no_stack(node):
     node.mirror(node.disk("sda"))
-    node.has({"etc/fstab": "UUID=77 /srv xfs defaults 0 2\nUUID=78 /backup xfs nofail 0 2\n"})
-    (obstacle,) = node.ask("hold", turn_on=True)["obstacles"]
-    assert "/etc/fstab:1" in obstacle["message"] and not (node.root / LIST).exists()
+    node.has({"etc/fstab": "UUID=77 /srv xfs defaults 0 2\n"})
+    assert node.found() == [("boot-unmounted", "/srv")] and node.verdicts("sda") == "hold"
 
 
-def test_an_early_line_on_an_enforced_disk_is_exempt_and_so_does_not_keep_the_hold_off(node):
+def test_an_early_line_on_an_enforced_disk_is_exempt(node):
     node.link(node.disk("sda"), "disk/by-uuid/1")
     assert node.has({"etc/fstab": "UUID=1 /tmp xfs defaults"}).hold().verdicts("sda") == "free"
 

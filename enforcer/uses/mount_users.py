@@ -1,0 +1,46 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds the services that use mounted filesystems now."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Container, Iterable
+from pathlib import Path
+
+from enforcer.model.resource import DevNum
+from enforcer.uses.answer import by_owner, pids_of
+from enforcer.uses.namespaces import read_all
+from enforcer.uses.owners import Kind, Owner
+from enforcer.uses.processes import Process, Scan, Wanted
+from enforcer.uses.subject import Mounts
+
+
+def owners_by_target(targets: Container[str], proc: Path) -> dict[str, list[Owner]]:
+    """List the users of each of these mount points that is mounted. Raises OSError.
+
+    All mount points of one filesystem have the same users.
+    """
+    pids = pids_of(proc)
+    mounts = Mounts(read_all(proc, pids))
+    ids: dict[DevNum, set[bytes]] = {}
+    for mount in mounts.all:
+        ids.setdefault(mount.dev, set()).add(str(mount.id).encode())
+    known = frozenset[bytes]().union(*ids.values())
+
+    def using(devices: Collection[DevNum], among: Iterable[int]) -> list[Process]:
+        wanted = Wanted(frozenset(each for dev in devices for each in ids[dev]), known, frozenset(devices))
+        return Scan(wanted, proc).look(among).using if devices else []
+
+    mounted = {x: mount.dev for mount in mounts.own if (x := os.fsdecode(mount.target)) in targets}
+    users = [process.pid for process in using({*mounted.values()}, pids)]
+    owners = {dev: [use.owner for use in by_owner(using({dev}, users))] for dev in {*mounted.values()}}
+    return {target: owners[dev] for target, dev in mounted.items()}
+
+
+def starters(owner: Owner) -> tuple[str, ...]:
+    """Name the services that may start an owner at boot."""
+    return {
+        Kind.UNIT: (owner.name,) if owner.name.endswith(".service") else (),
+        Kind.CONTAINER: ("docker.service", "podman-restart.service", "lxc.service", "pve-guests.service"),
+        Kind.VIRTUAL_MACHINE: ("libvirtd.service", "virtqemud.service", "pve-guests.service"),
+    }.get(owner.kind, ())

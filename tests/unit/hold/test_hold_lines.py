@@ -1,0 +1,288 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The real daemon notes which lines wait, and leaves unheld what cannot."""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+from pathlib import Path
+
+import pytest
+from lab_hold import SAN, rule, wwn
+
+from enforcer._hold import switch, udev
+from enforcer._hold.listing import dashed
+from enforcer._next_boot import note, tables
+from enforcer._next_boot.note import LEASED, LOCAL, MANAGED, Note
+from enforcer.cluster.manager.pacemaker_configuration import Managed
+from enforcer.cluster.view import NoCluster
+from enforcer.daemon import assembly
+from enforcer.daemon._cib_disks.watch import CibWatch
+from enforcer.daemon._hold import services
+from enforcer.daemon.rounds.neighbours import Neighbours
+from enforcer.model.errors import StoreUnavailable
+from enforcer.settings import StoreKind, ViewKind
+from enforcer.uses import answer, mount_users
+from enforcer.uses.owners import Kind, Owner
+from enforcer.workflow.current_policy import CurrentPolicy
+from tools.rig.labels import lvm_id
+
+A, B = "/dev/disk/by-label/a", "/dev/disk/by-label/b"
+TWO = {"etc/fstab": "LABEL=a /a xfs defaults 0 2\nLABEL=b /b xfs defaults 0 2\n"}
+ONLY_A = rule("enforce", wwn("sda"))
+THIN_UNIT = "[Mount]\nWhat=/dev/vg/thin\nWhere=/srv\nType=xfs\n"
+
+
+def with_two_disks(node):
+    node.link(node.disk("sda"), A[5:]), node.link(node.disk("sdb"), B[5:])
+    return node.has(TWO).policy(ONLY_A)
+
+
+def noted(node):
+    node.findings()
+    return note.read(node.root)
+
+
+def waiting(node):
+    """The mount points that the generator would let wait."""
+    lines = [*tables.read(node.root / "etc/fstab"), *tables.read_crypttab(node.root / "etc/crypttab")]
+    return [line.target for line in note.adopt(lines, note.read(node.root).checked(), "/usr") if line.ours]
+
+
+def test_only_the_line_on_a_leased_disk_waits_also_without_the_hold_and_fstab_stays_as_it_is(node):
+    switch.decline(with_two_disks(node).root)
+    assert noted(node).disks == {A: LEASED, B: LOCAL} and waiting(node) == ["/a"] and node.found() == []
+    assert (node.root / "etc/fstab").read_text() == TWO["etc/fstab"]
+
+
+def test_no_line_waits_while_nothing_can_be_refused_and_a_lone_node_has_no_note(node):
+    with_two_disks(node).policy("[defaults]\nmulti_attached = 'audit'\n", rule("audit", "wwn-*")).findings()
+    assert waiting(node.has({"etc/fstab": "LABEL=new /new xfs"})) == []
+    node.set("store", kind=StoreKind.SQLITE)
+    assert noted(node.start()) is None
+
+
+def test_the_note_is_written_before_a_policy_takes_effect(node, monkeypatch):
+    noted(with_two_disks(node))
+    seen = []
+
+    def takes_effect(current, name, value):
+        seen.append(note.read(node.root).disks[B])
+        object.__setattr__(current, name, value)
+
+    monkeypatch.setattr(CurrentPolicy, "__setattr__", takes_effect, raising=False)
+    node.policy(SAN)
+    assert seen == [LEASED]
+
+
+def test_a_line_that_the_note_does_not_know_waits_until_the_daemon_has_seen_it_at_its_stop(node):
+    with_two_disks(node).has({"etc/fstab": ""}).findings()
+    assert waiting(node.has(TWO)) == ["/a", "/b"]
+    node.stop()
+    assert waiting(node) == ["/a"]
+
+
+@pytest.mark.parametrize(("edited", "after_stop"), [(SAN, ["/a", "/b"]), (f"{ONLY_A}# more\n", ["/a"])])
+def test_an_edit_of_the_policy_without_a_reload_counts_for_the_next_boot(node, edited, after_stop):
+    noted(with_two_disks(node))
+    (node.lab.where / "policy.d/50-site.toml").write_text(edited)
+    assert waiting(node) == ["/a", "/b"]  # as after a crash
+    node.stop()
+    assert waiting(node) == after_stop
+
+
+def test_an_absent_disk_keeps_its_verdict_but_is_not_local_under_another_policy(node):
+    noted(with_two_disks(node))
+    for name in ("sda", "sdb"):
+        node.remove(name)
+    assert noted(node.start()).disks == {A: LEASED, B: LOCAL}
+    assert noted(node.policy(SAN)).disks == {A: LEASED}
+
+
+def test_with_a_damaged_note_every_line_waits_until_the_daemon_has_replaced_it(node):
+    noted(with_two_disks(node))
+    for text in ("{", "[]", '{"disks": 1}'):
+        assert waiting(node.has({note.FILE: text})) == ["/a", "/b"]
+        assert noted(node) and waiting(node) == ["/a"]
+
+
+def test_the_note_of_the_first_release_that_wrote_one_opens_whole(tmp_path):
+    (tmp_path / note.FILE).parent.mkdir(parents=True)
+    (tmp_path / note.FILE).write_text(
+        '{"schema": 1, "disks": {"/dev/a": "managed"}, "needed": {"/b": "etcd"}, "users": {"/c": ["db.service"]},'
+        '"units": {"/d": ["/dev/d", "xfs", "noauto"]}, "policy": {"/e": "12"}, "refuses": true, "pacemaker": true}'
+    )
+    units = {"/d": ["/dev/d", "xfs", "noauto"]}
+    whole = Note({"/dev/a": MANAGED}, {"/b": "etcd"}, {"/c": ["db.service"]}, units, {"/e": "12"}, True, True)
+    assert note.read(tmp_path) == whole
+
+
+@pytest.mark.parametrize(("target", "kubelet"), [("/var/lib/etcd/wal", False), ("/var/lib/containerd", True)])
+def test_the_data_of_the_store_never_waits(node, target, kubelet):
+    with_two_disks(node).has({"etc/fstab": f"LABEL=a {target} xfs defaults\nLABEL=new /var/lib/etcd xfs"})
+    if kubelet:
+        assert noted(node) and waiting(node) == [target]
+        node.has({"var/lib/kubelet/config.yaml": ""}).start()
+    assert ("boot-fails", target) in node.found() and waiting(node) == []
+    assert node.verdicts("sda") == "free"  # else it would wait for the gate, and then be refused
+
+
+def test_an_encrypted_disk_below_a_line_that_cannot_wait_does_not_wait_either(node):
+    node.link(node.disk("sda"), A[5:])
+    node.link(node.map("db", "CRYPT-LUKS2-1-db", "sda"), "disk/by-uuid/1")
+    node.has({"etc/crypttab": "db LABEL=a", "etc/fstab": "UUID=1 /srv xfs"}).findings()
+    assert waiting(node) == ["/srv", "/dev/mapper/db"]
+    node.has({"etc/fstab": "UUID=1 /var/lib/etcd xfs"}).findings()
+    assert waiting(node) == []
+
+
+@pytest.mark.parametrize("options", ["defaults", "noauto"])
+def test_a_plain_line_on_a_stopped_stack_waits_and_its_stack_stays_held(node, options):
+    node.group(node.disk("sda"))
+    node.has({"etc/fstab": f"/dev/vg/thin /srv xfs {options}"})
+    assert node.found() == [] and waiting(node) == ["/srv"] and node.verdicts("sda") == "hold"
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"etc/fstab": "/dev/vg/thin none swap sw"},
+        {"etc/fstab": "/dev/vg/thin /var/lib/etcd xfs nofail"},
+        {"etc/systemd/system/srv.mount": THIN_UNIT, "etc/systemd/system/local-fs.target.wants/srv.mount": ""},
+    ],
+    ids=["swap", "etcd", "unit"],
+)
+def test_a_volume_whose_line_cannot_wait_stays_unheld_with_a_finding_as_long_as_that_line(node, files):
+    node.group(node.disk("sda")), node.mirror(node.disk("sdb"))
+    with node.having(files):
+        for _ in range(2):
+            assert {*node.start().found()} == {("boot-starts-stack", "vg")}
+            assert dashed(lvm_id("thin")) in node.listing().exempt and node.verdicts("sda", "sdb") == "hide hold"
+    assert node.start().found() == [] and node.verdicts("sda") == "hold" and not node.listing().exempt
+
+
+def test_an_array_whose_line_cannot_wait_stays_unheld_also_while_its_disks_are_absent(node):
+    node.mirror(node.disk("sda"))
+    node.has({"etc/fstab": "/dev/md/books none swap sw"})
+    assert node.found() == [("boot-starts-stack", "books")] and node.verdicts("sda") == "free"
+    node.remove("sda")
+    node.start().findings()
+    assert node.verdicts(node.disk("sda")) == "free"
+
+
+@pytest.mark.parametrize(
+    ("files", "options"),
+    [({}, "noauto"), ({"etc/systemd/system/remote-fs.target.wants/srv.mount": ""}, "nofail")],
+    ids=["by hand", "after the network"],
+)
+def test_a_unit_file_that_can_wait_gets_its_stack_started_and_frees_none(node, files, options):
+    node.group(node.disk("sda"))
+    node.has({"etc/systemd/system/srv.mount": THIN_UNIT + "Options=_netdev\n" * bool(files), **files})
+    assert noted(node).units == {"/srv": ["/dev/vg/thin", "xfs", options]}
+    assert node.found() == [] and node.verdicts("sda") == "hold"
+
+
+@pytest.mark.parametrize(
+    "resource",
+    [Managed("r", (), ("vg",)), Managed("r", ("/dev/mapper/vg-thin",))],
+    ids=["its group", "its volume"],
+)
+def test_a_line_on_a_disk_of_pacemaker_is_noted_so_also_before_pacemaker_answers_again(node, monkeypatch, resource):
+    node.group(node.disk("sda")), node.link(node.disk("sdb"), B[5:])
+    node.has({"etc/fstab": "/dev/vg/thin /srv xfs\nLABEL=b /b xfs"}).set("cluster", view=ViewKind.PACEMAKER)
+    monkeypatch.setattr(assembly, "make_view", lambda *_: NoCluster())
+    for told in ((resource,), None):
+        monkeypatch.setattr(CibWatch, "last_heard", property(lambda _, told=told: told, lambda *_: None), raising=False)
+        assert noted(node.start()).disks == {"/dev/vg/thin": MANAGED, B: LEASED}
+
+
+@contextlib.contextmanager
+def store_down(monkeypatch):
+    async def fail(*_):
+        raise StoreUnavailable("no answer")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Neighbours, "look", fail)
+        yield
+
+
+def plug(node, name):
+    """Attach a disk with a member of an array. Returns the file through which it is handed to udev again."""
+    node.mirror(node.disk(name))
+    assert node.event(name)["HOLD"] == "hold"
+    return node.dirs[name] / "uevent"
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_a_new_disk_is_held_until_the_store_has_told_that_no_other_node_sees_it(node, monkeypatch, is_shared):
+    (node.lab.where / "policy.d/90-default.toml").unlink()
+    node.policy().findings()
+    node.stop()
+    uevent = plug(node, "sda")
+    udev.release(node.root)
+    uevent.write_text("")
+    node.shared += [wwn("sda")] * is_shared
+    with store_down(monkeypatch):
+        node.start().findings()
+        assert node.verdicts("sda") == "hold" and uevent.read_text() == ""
+    node.start().findings()
+    assert (node.verdicts("sda"), uevent.read_text()) == (("hold", "") if is_shared else ("free", "add"))
+
+
+def test_a_local_array_starts_without_the_store_also_on_a_disk_that_has_replaced_its_own(node, monkeypatch):
+    node.mirror(node.disk("sda"))
+    node.policy(rule("enforce", wwn("sdf"))).findings()
+    node.remove("sda")
+    with store_down(monkeypatch):
+        node.start().findings()
+    node.mirror(node.disk("sdb"))
+    assert node.verdicts("sdb", node.disk("sdc")) == "free hold"
+
+
+class Units:
+    """Answers as systemd does for installed, running services."""
+
+    def __init__(self, before=None, **states):
+        self.before, self.states = before or {}, states
+
+    def get(self, unit, key):
+        state = self.states.get(unit.partition(".")[0], "active")
+        loaded = "not-found" if state == "removed" else "loaded"
+        return {"Before": self.before.get(unit), "LoadState": loaded, "ActiveState": state, "FragmentPath": "/"}.get(
+            key
+        )
+
+
+def found(users, units=None, before=None):
+    owners = {} if users is None else {"/srv": [Owner(Kind.UNIT, f"{name}.service") for name in users]}
+    lines = [*tables.parse(b"/dev/a /srv xfs")]
+    return services.find(Path("/nonexistent"), lines, owners, units or Units(), before or Note())
+
+
+def test_a_user_is_remembered_while_it_is_installed_unless_the_network_or_a_login_needs_it():
+    before = {"vpn.service": ["network-online.target"], "ldap.service": ["nss-user-lookup.target"]}
+    first = found(["db", "vpn", "ldap", "ssh", "pacemaker"], Units(before))
+    assert first == ({}, {"/srv": ["db.service"]})
+    assert found(None, before=Note(users=first.users)) == first
+    assert found([], Units(db="removed"), Note(users=first.users)).users == {}
+
+
+def test_a_line_that_etcd_uses_is_needed_until_etcd_runs_without_it():
+    needed = found(["etcd"]).needed
+    assert needed == {"/srv": "etcd.service"}
+    assert found([], Units(etcd="inactive"), Note(needed=needed)).needed == needed
+    assert found([], before=Note(needed=needed)).needed == {}
+
+
+def test_a_line_is_needed_if_systemd_orders_it_before_an_early_target():
+    before = {"srv.mount": ["local-fs.target", "db.socket"], "db.socket": ["sockets.target"]}
+    assert found([], Units(before)).needed == {"/srv": "db.socket"}
+    assert found([], Units({"srv.mount": ["local-fs.target", "remote-fs.target"]})).needed == {}
+
+
+def test_the_scan_finds_the_service_of_a_real_process(monkeypatch):
+    monkeypatch.setattr(answer, "owner", lambda *_: Owner(Kind.UNIT, "db.service"))
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, cwd="/proc") as process:
+        monkeypatch.setattr(mount_users, "pids_of", lambda _: (process.pid,))
+        owners = mount_users.owners_by_target({"/proc", "/sys"}, Path("/proc"))
+    assert owners == {"/proc": [Owner(Kind.UNIT, "db.service")], "/sys": []}
