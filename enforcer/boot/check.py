@@ -12,11 +12,11 @@ import os
 import subprocess
 from collections.abc import Iterator
 
+from enforcer._next_boot.tables import Line
 from enforcer.audit.loose import text
 from enforcer.boot.systemd import Systemd
 from enforcer.boot.waiting import Waiting
 from enforcer.cli.output import Output
-from enforcer.install.generator import Line
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
 

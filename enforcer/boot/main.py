@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The commands that units run as ``python3 -m enforcer.boot.main``.
 
-They are ``prepare DIRECTORY``, ``check HEX DEVICE``, ``import-pool POOL``, ``export-pool POOL`` and
-``pacemaker start|stop``. ``HEX`` is the mount point in hexadecimal digits, which no unit file can misread.
+They are ``prepare DIRECTORY``, ``stack DIRECTORY``, ``check HEX DEVICE``, ``import-pool POOL``,
+``export-pool POOL`` and ``pacemaker start|stop``. ``HEX`` is the mount point in hexadecimal digits, which no unit file
+can misread.
 """
 
 from __future__ import annotations
@@ -15,8 +16,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from enforcer._control_client import Client
-from enforcer._next_boot import tables
+from enforcer._next_boot import note, tables
 from enforcer._next_boot.links import Links
+from enforcer._next_boot.tables import Line
 from enforcer.boot import _pacemaker
 from enforcer.boot._stack import Stack
 from enforcer.boot.check import check
@@ -26,10 +28,9 @@ from enforcer.boot.waiting import Waiting
 from enforcer.cli._places import control_socket
 from enforcer.cli.main import complain
 from enforcer.cli.output import Output
-from enforcer.install import generator
-from enforcer.install.generator import Line
 from enforcer.linux import mountinfo
 from enforcer.model.errors import EnforcerError, Exit
+from enforcer.model.escape import for_terminal
 from enforcer.model.interrupt import INTERRUPTED
 
 
@@ -57,8 +58,19 @@ def _run_for_pool(verb: str, instance: str, client: Client, systemd: Systemd) ->
     return Exit.OK
 
 
-def run(arguments: Sequence[str], lines: Sequence[Line], client: Client, systemd: Systemd) -> int:
-    """Returns the exit status. Raises EnforcerError, OSError, KeyboardInterrupt."""
+def _refuse_if_managed(line: Line, client: Client, root: Path) -> None:
+    """Keep a boot from a disk of Pacemaker, although a service requires it, or the resource is newer than the note."""
+    client.ask("note-lines")
+    if (noted := note.read(root)) and noted.disks.get(line.disk) == note.MANAGED:
+        said = f"{for_terminal(line.target)} is not started at boot, because Pacemaker manages its disk"
+        raise EnforcerError(said, hint="crm_mon -1")
+
+
+def run(arguments: Sequence[str], written: Sequence[Line], client: Client, systemd: Systemd, root: Path) -> int:
+    """``written``: the lines of fstab and crypttab. Returns the exit status.
+
+    Raises EnforcerError, OSError, KeyboardInterrupt.
+    """
     verb, name, *device = arguments
     if verb == "pacemaker":
         if name == "start":
@@ -68,23 +80,35 @@ def run(arguments: Sequence[str], lines: Sequence[Line], client: Client, systemd
         return Exit.OK
     if verb in ("import-pool", "export-pool"):
         return _run_for_pool(verb, name, client, systemd)
+    noted = note.read(root)
+    lines = [*note.adopt(written, noted, sys.prefix), *note.unit_lines(noted)]
     line, output = _find(os.fsdecode(bytes.fromhex(name)) if verb == "check" else name, lines), Output()
     if any(mount.target == os.fsencode(line.target) and mount.fstype != b"autofs" for mount in mountinfo.read()):
         return Exit.OK  # each unit that requires the mount starts these units again
-    waiting = Waiting(line, lines, client, systemd, output)
+    is_leased = noted is None or noted.disks.get(line.disk, note.LOCAL) != note.LOCAL
+    may_be_local = not is_leased and not any(each.ours for each in written if each.place == line.place)
+    for_manager = bool(noted and noted.pacemaker) and verb == "prepare" and systemd.is_booting()
+    waiting = Waiting(line, lines, client, systemd, output, for_manager=for_manager, may_be_local=may_be_local)
     status: int = Exit.FAILURE
     try:
         if verb == "check":
             status = check(line, device[0], waiting, systemd, output)
+        elif verb == "stack":  # the caller has run the steps
+            Stack(line, client, waiting, output).start()
+            waiting.give_up()
+            status = Exit.OK
         else:
             waiting.give_up()  # the daemon may remember an earlier start
-            if generator.trouble(line, lines, sys.prefix):
+            if tables.trouble(line, lines, sys.prefix):
                 waiting.run_steps()  # the network may be waiting for this mount
             else:
                 # The rule's steps come first, because they may bring the disks. But one may need a held layer.
                 stack = Stack(line, client, waiting, output)
                 waiting.until_ready_with_retries(stack.try_now)
-                stack.start()
+                if waiting.came_before_manager:  # so it is not Pacemaker that asks
+                    _refuse_if_managed(line, client, root)
+                if waiting.has_daemon:
+                    stack.start()
             status = Exit.OK
     finally:
         if status:
@@ -98,8 +122,8 @@ def main(arguments: Sequence[str]) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
     try:
-        lines = [*generator.read(resolve=_links().resolve), *tables.read_crypttab()]
-        return run(arguments, lines, Client(control_socket()), Systemd())
+        lines = [*tables.read(resolve=_links().resolve), *tables.read_crypttab()]
+        return run(arguments, lines, Client(control_socket()), Systemd(), Path("/"))
     except KeyboardInterrupt:
         return INTERRUPTED
     except OSError as error:

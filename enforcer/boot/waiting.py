@@ -10,11 +10,11 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 
 from enforcer._control_client import Client
+from enforcer._next_boot.tables import Line, with_dependents
 from enforcer.audit.loose import text
 from enforcer.boot.systemd import Systemd
 from enforcer.cli.output import Output
 from enforcer.cli.verbs.mount import prepare
-from enforcer.install.generator import Line, with_dependents
 from enforcer.model.errors import EnforcerError, NotRunning
 from enforcer.model.escape import for_terminal
 
@@ -78,8 +78,24 @@ class Patience:
 class Waiting:
     """Asks the daemon for one line. After ``BOOT_WAITS_S`` without daemon or store, the boot goes on without it."""
 
-    def __init__(self, line: Line, lines: Sequence[Line], client: Client, systemd: Systemd, output: Output) -> None:
-        """``lines``: all of fstab."""
+    def __init__(
+        self,
+        line: Line,
+        lines: Sequence[Line],
+        client: Client,
+        systemd: Systemd,
+        output: Output,
+        *,
+        for_manager: bool = False,
+        may_be_local: bool = False,
+    ) -> None:
+        """``lines``: all of fstab. ``for_manager``: wait for Pacemaker too.
+
+        ``may_be_local``: the line waits only because no daemon has judged it, so it goes on if no daemon comes.
+        """
+        self._for_manager, self._may_be_local = for_manager, may_be_local
+        self.came_before_manager: bool | None = None  # by the daemon's first answer
+        self.has_daemon = True
         holds_target = any("nofail" not in each.options for each in with_dependents(line, lines))
         self._client, self._systemd, self._output = client, systemd, output
         outcome = "unlocked" if line.unlocks else "mounted"
@@ -100,7 +116,10 @@ class Waiting:
                     if not (why := text(outlook, "waits_for", 1024)):
                         return outlook
             except NotRunning as error:
-                if not self._systemd.daemon_comes():
+                self.has_daemon = self._systemd.daemon_comes()
+                if not self.has_daemon and self._may_be_local:
+                    return {}
+                if not self.has_daemon:
                     raise
                 why = f"the daemon: {error}"
             self.pause(why)
@@ -122,7 +141,11 @@ class Waiting:
 
     def outlook(self) -> Mapping[str, object]:
         """Ask what the mount has to wait for. Raises EnforcerError."""
-        return self._client.ask("prepare-outlook", {**self._wanted, "device": self._device, "pid": os.getpid()})
+        more = {"device": self._device, "pid": os.getpid(), "manager": self._for_manager}
+        answer = self._client.ask("prepare-outlook", {**self._wanted, **more})
+        if self.came_before_manager is None:
+            self.came_before_manager = answer.get("before_manager") is True
+        return answer
 
     def keep(self) -> None:
         """Ask again, because the daemon takes back the steps of a client that falls silent."""

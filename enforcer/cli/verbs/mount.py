@@ -54,6 +54,8 @@ def run(options: Namespace, output: Output) -> int:
         if options.prepare_only:
             keep = True
             return Exit.OK
+        if len(options.names) == 1 and (code := _start_held_layers(wanted)):
+            return code
         environment = {**os.environ, PREPARED_FOR: me["client"]}
         code = subprocess.run(_command(options), env=environment).returncode
         mounted = not code
@@ -67,6 +69,18 @@ def run(options: Namespace, output: Output) -> int:
                 client.ask("prepare-stop", {**me, "mounted": mounted})
         if options.json:
             output.json({"schema": 1, **wanted._asdict(), "prepared": keep or mounted, "mounted": mounted})
+
+
+def _start_held_layers(wanted: Wanted) -> int:
+    """Start the stack below a line of fstab whose device is missing, as its unit would. Returns the exit code."""
+    from enforcer._hold import switch
+    from enforcer._next_boot.tables import Line
+
+    disk = Line(0, (), wanted.source, wanted.target, "", (), False).disk
+    if not disk or Path(disk).exists() or not switch.is_on(Path("/")):
+        return Exit.OK
+    command = [sys.executable, "-I", "-m", "enforcer.boot.main", "stack", wanted.target]
+    return subprocess.run(command, stdout=sys.stderr).returncode
 
 
 def _command(options: Namespace) -> list[str]:

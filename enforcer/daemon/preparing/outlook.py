@@ -7,12 +7,13 @@ import os
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
+from enforcer.cluster.view import ClusterView, Use
 from enforcer.daemon.control import Answer
 from enforcer.daemon.preparing.prepare_verbs import text_of
 from enforcer.model.intent import Intent
 from enforcer.model.resource import DevNum, UseKind
 from enforcer.policy.engine import PolicyVerdict, decide
-from enforcer.policy.rules import RuleMode, RuleVerdict
+from enforcer.policy.rules import MultiAttached, RuleMode, RuleVerdict
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.leasing.store_state import StoreState
@@ -28,16 +29,26 @@ class Outlook:
         policy: CurrentPolicy,
         preparation: Preparation,
         store: StoreState,
+        view: ClusterView,
         known: Callable[[], Mapping[DevNum, Known]],
     ) -> None:
         self._policy, self._preparation, self._store, self._known = policy, preparation, store, known
+        self._view = view
 
     async def answer(self, request: Mapping[str, object]) -> Answer:
-        """``waits_for``: the store, while it is needed and away. ``write_denied``: why a rule keeps the client out."""
+        """``waits_for``: the store, while it is needed and away. ``write_denied``: why a rule keeps the client out.
+
+        With ``manager``, the client also waits while the cluster manager lets this node use no disk at all.
+        """
         known, pid = self._find(text_of(request, "device")), request.get("pid")
+        is_needed, objection = self._needs_store(request, known), ""
+        if is_needed and request.get("manager") is True:
+            opinion = await self._view.opinion(Use(None, ()))
+            objection = f"the cluster manager: {opinion.reason}" if opinion.objects else ""
         trouble = self._store.trouble or ("" if self._store.adopted else "it has not answered yet")
         return {
-            "waits_for": f"the lease store: {trouble}" if trouble and self._needs_store(request, known) else "",
+            "waits_for": f"the lease store: {trouble}" if trouble and is_needed else objection,
+            "before_manager": bool(objection),
             "write_denied": self._write_denied(known, pid) if known and isinstance(pid, int) else "",
         }
 
@@ -56,7 +67,10 @@ class Outlook:
             return False
         rule = self._preparation.rule_for(*(text_of(request, key) for key in ("source", "target", "fstype")))
         rules = (rule,) if rule else self._policy.now.rules
-        return any(each.mode is RuleMode.ENFORCE and each.verdict is not RuleVerdict.REFUSE for each in rules)
+        is_leased = not rule and self._policy.now.defaults.multi_attached is MultiAttached.LEASE
+        return is_leased or any(
+            each.mode is RuleMode.ENFORCE and each.verdict is not RuleVerdict.REFUSE for each in rules
+        )
 
     def _write_denied(self, known: Known, pid: int) -> str:
         caller = callers.describe(pid, pid, 0, b"python3", mount_ns=0, syscall_nr=0)

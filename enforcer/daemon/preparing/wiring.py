@@ -33,7 +33,7 @@ async def wired(base: Base, core: Core, resolver: Resolver) -> AsyncIterator[Pre
     try:
         clearing = Clearing(base.policy, core.devices, commands, base.recorder.tell)
         preparation = Preparation(base.policy, runs, resolver.find, clearing)
-        outlook = Outlook(base.policy, preparation, base.store_state, lambda: core.devices.known)
+        outlook = Outlook(base.policy, preparation, base.store_state, core.view, lambda: core.devices.known)
         verbs = {**PrepareVerbs(preparation).verbs(), "prepare-outlook": outlook.answer}
         yield Preparing(preparation=preparation, acting=verbs, on_kernel_event=(preparation.heard,))
     finally:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 
@@ -50,5 +51,5 @@ class Node:
 def test_it_waits_only_for_a_job_of_pacemaker(monkeypatch, verb, state, over_s, waited_s):
     node = Node(state, over_s)
     monkeypatch.setattr(_pacemaker, "time", node)
-    assert main.run(["pacemaker", verb], [], node, node) == 0
+    assert main.run(["pacemaker", verb], [], node, node, Path("/nonexistent")) == 0
     assert node.now_s == waited_s and (verb == "start" or node.limit_s > waited_s)

@@ -64,7 +64,7 @@ class Node:
         return (self._place / "calls").read_text().splitlines()
 
     def run(self, verb: str, instance: str = "tank") -> int:
-        return main.run([f"{verb}-pool", instance], [], self, self)
+        return main.run([f"{verb}-pool", instance], [], self, self, Path("/nonexistent"))
 
 
 @pytest.fixture

@@ -9,9 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from enforcer._next_boot import tables
+from enforcer._next_boot import note, tables
 from enforcer.boot import check, main, waiting
-from enforcer.install import generator
 from enforcer.model.errors import EnforcerError, NotRunning
 
 AWAY = {"waits_for": "the lease store: no answer"}
@@ -25,9 +24,9 @@ class Node:
         self.outlooks, self.fsck, self.comes = list(outlooks), fsck, True
         self.steps: dict[str, object] = {"state": "ready"}
         self.done: list[str] = []
-        self.booting = False
+        self.booting, self.root = False, Path("/nonexistent")
 
-    def ask(self, verb: str, _fields: object) -> object:
+    def ask(self, verb: str, _fields: object = None) -> object:
         if verb != "prepare-outlook":
             self.done.append(verb)
             return self.steps
@@ -51,7 +50,13 @@ class Node:
         return subprocess.Popen(["sh", "-c", self.fsck, "sh", device])
 
     def run(self, *arguments: str, line: str = "/dev/x /srv/db ext4 x-enforcer 0 2") -> int:
-        return main.run(arguments, list(generator.parse(line.encode())), self, self)
+        return main.run(arguments, list(tables.parse(line.encode())), self, self, self.root)
+
+    def noting(self, root: Path, **fields: object) -> Node:
+        self.root = root
+        (root / note.FILE).parent.mkdir(parents=True, exist_ok=True)
+        (root / note.FILE).write_text(note.Note(**fields).text())
+        return self
 
     def check(self, device: Path, **more: str) -> int:
         return self.run("check", b"/srv/db".hex(), str(device), **more)
@@ -94,7 +99,7 @@ class LateSan(Node):
         super().__init__()
         self.failures, self.booting = failures, True
 
-    def ask(self, verb: str, fields: object) -> object:
+    def ask(self, verb: str, fields: object = None) -> object:
         fails = self.done.count("prepare-stop") <= self.failures
         self.steps = {"state": "failed", "why": "no portal answers"} if fails else {"state": "ready"}
         return super().ask(verb, fields)
@@ -167,7 +172,8 @@ def test_a_rule_against_raw_writes_does_not_prevent_the_mount(tmp_path: Path, ca
 def test_a_line_of_crypttab_waits_for_the_store_and_runs_no_steps(tmp_path: Path) -> None:
     (tmp_path / "crypttab").write_text("db /dev/x none x-enforcer\n")
     node = Node(AWAY, AWAY)
-    assert main.run(["prepare", "/dev/mapper/db"], tables.read_crypttab(tmp_path / "crypttab"), node, node) == 0
+    lines = tables.read_crypttab(tmp_path / "crypttab")
+    assert main.run(["prepare", "/dev/mapper/db"], lines, node, node, tmp_path) == 0
     assert not node.outlooks and "prepare" not in node.done
 
 
@@ -176,3 +182,31 @@ def test_a_line_with_an_id_tells_the_daemon_its_disk_so_that_it_waits_for_the_st
     node.ask = lambda _, fields: asked.append(fields.get("device")) or {"state": "ready"}
     assert node.run("prepare", "/srv/db", line="ID=wwn-0x5a /srv/db ext4 x-enforcer") == 0
     assert "/dev/disk/by-id/wwn-0x5a" in asked
+
+
+PLAIN = "/dev/x /srv/db ext4 defaults 0 2"
+
+
+def test_without_a_daemon_only_a_plain_line_that_none_has_judged_is_checked_and_mounted(tmp_path: Path) -> None:
+    def node(**disks: str) -> Node:
+        made = Node(*[DOWN] * 9).noting(tmp_path, disks={f"/dev/{name}": need for name, need in disks.items()})
+        made.comes = False
+        return made
+
+    (device := tmp_path / "device").touch()
+    assert node().run("prepare", "/srv/db", line=PLAIN) == 0 and node().check(device, line=PLAIN) == 0
+    with pytest.raises(NotRunning):
+        node(x=note.LEASED).run("prepare", "/srv/db", line=PLAIN)
+    with pytest.raises(NotRunning):
+        node(x=note.LOCAL).run("prepare", "/srv/db")
+
+
+def test_a_disk_of_pacemaker_is_not_started_by_the_boot_but_by_pacemaker(tmp_path: Path) -> None:
+    def prepare(need: str, *outlooks: object) -> int:
+        node = Node(*outlooks).noting(tmp_path, disks={"/dev/x": need}, pacemaker=True)
+        return node.run("prepare", "/srv/db", line=PLAIN)
+
+    early = {"waits_for": "the cluster manager: no quorum", "before_manager": True}
+    with pytest.raises(EnforcerError, match="Pacemaker manages its disk"):
+        prepare(note.MANAGED, DOWN, early, early)
+    assert prepare(note.MANAGED, AWAY, early) == prepare(note.LEASED, early) == 0
