@@ -17,6 +17,10 @@ class Systemd:
             return True
         return self._show("enforcerd.service", "ActiveState") not in ("failed", "inactive", "")
 
+    def manager_comes(self) -> bool:
+        """True if Pacemaker runs, or its start is due."""
+        return bool(self._show("pacemaker.service", "Job")) or self._systemctl("is-active", "pacemaker") == "active"
+
     def is_booting(self) -> bool:
         """True while jobs of the boot are left."""
         return self._systemctl("is-system-running") in ("initializing", "starting")
@@ -38,6 +42,10 @@ class Systemd:
         lines = self._systemctl("show", "--property", "Job,ActiveState", unit).splitlines()
         told = dict(line.partition("=")[::2] for line in lines)
         return told.get("ActiveState", "") if told.get("Job") else ""
+
+    def say_ready(self) -> None:
+        """Let the units start that follow the one of this command."""
+        subprocess.run(["systemd-notify", "--ready"])
 
     def extend_timeout(self, seconds: int) -> None:
         """Ask for so much more time for the command that runs."""

@@ -20,6 +20,8 @@ entry                             means
 ``about-disk:system-id:ID``       its LVM system ID, unless that is the node's name
 ``about-disk:unleased:LUN``       it may use this guarded LUN without a lease, any for ``*``, none for ``-``
 ``about-disk:use:KIND:RESOURCE``  it can write there without a lease; KIND is ``system`` for its own system, or ``data``
+``about-disk:home:KEY:RANK``      it has used that held stack, and the highest rank did last (``daemon/homes/ranks.py``)
+``about-disk:home:all``           it names every held stack that it has used last, from 0.7.0 on
 ``about-disk:left``               it has left this cluster by ``enforcer store confirm``
 ``about-disk:moved``              beside ``left``, from 0.6.0 on: no other node may get a new lease on its LUNs here
 ``about-disk:state:JSON``         the state of its gate, and its findings (``node_state.py``)
@@ -52,6 +54,7 @@ _HOST, _SYSTEM_ID, _UNLEASED = f"{_DISK}host:", f"{_DISK}system-id:", f"{_DISK}u
 ANY_LUN, _NO_LUN, _MOST_UNLEASED = "*", "-", 20
 STATE = f"{_DISK}state:"
 USE, LEFT = f"{_DISK}use:", f"{_DISK}left"
+HOME = f"{_DISK}home:"
 MOVED = f"{_DISK}moved"
 JOINED = f"{_DISK}joined:"
 MOST_KEPT, MOST_WHY = 20, 200
@@ -101,6 +104,7 @@ class Published:
     system_id: str = ""
     unleased: frozenset[str] | None = None  # None: it does not say, as before 0.5.0
     uses: frozenset[UnleasedUse] = frozenset()
+    homes: frozenset[str] = frozenset()  # whole entries, which ``read`` leaves out
 
     @property
     def older(self) -> bool:
@@ -122,7 +126,7 @@ class Published:
         said += [STATE + self.state] if self.state else []
         uses = [use.entry() for use in self.uses]
         room = MOST_BYTES - min(sum(map(len, uses)), FEW_USES_BYTES)
-        return frozenset((*self.luns, *former, *said, *uses, *self._descriptions(room)))
+        return frozenset((*self.luns, *former, *said, *uses, *self.homes, *self._descriptions(room)))
 
     def _descriptions(self, left: int) -> Iterable[str]:
         for lun, disk in sorted(self.disks.items()):

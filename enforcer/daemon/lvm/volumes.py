@@ -36,6 +36,7 @@ class Volumes:
         )
         self.double_writes = parts.double_writes
         self.wishes = parts.wishes
+        self.groups = parts.groups
         self.verbs = VolumeVerbs(client, self._parts, self.handovers)
 
     def stages(self, programs: Sequence[str], agreement: Agreement) -> VolumeStages:

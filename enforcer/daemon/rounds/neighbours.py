@@ -21,7 +21,7 @@ from enforcer.daemon.rounds._mark_names import MarkNames
 from enforcer.daemon.rounds._own_uses import OwnUses
 from enforcer.daemon.rounds.former_names import FormerNames
 from enforcer.linux import atomic_file
-from enforcer.model.disk_facts import STATE, USE, Published, UnleasedUse, read, uses_in
+from enforcer.model.disk_facts import HOME, STATE, USE, Published, UnleasedUse, read, uses_in
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import TAKEN_OVER, HeldLease, NodeRecord
 from enforcer.model.resource import LOOK_LOCAL, ResourceId
@@ -51,7 +51,7 @@ class _Sorted:
     nodes: tuple[NodeRecord, ...] = ()
     mine: Sequence[NodeRecord] = ()
     others: Sequence[NodeRecord] = ()
-    stateless: Sequence[NodeRecord] = ()  # the others without their states and uses, which change no guard
+    stateless: Sequence[NodeRecord] = ()  # the others without their states, uses and homes, which change no guard
     all_live: bool = True
 
     def after(self, nodes: tuple[NodeRecord, ...], here: str) -> _Sorted:
@@ -71,7 +71,7 @@ class _Sorted:
 
 
 def _without_state(entries: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple([entry for entry in entries if not entry.startswith((STATE, USE))])
+    return tuple([entry for entry in entries if not entry.startswith((STATE, USE, HOME))])
 
 
 class Neighbours:
@@ -94,6 +94,7 @@ class Neighbours:
         mark_names: MarkNames | None = None,
         own_uses: OwnUses | None = None,
         peer_uses: PeerUses | None = None,
+        homes: Callable[[], frozenset[str]] = frozenset,
     ) -> None:
         """``here``: this node's name. ``session()``: its session now, None for a store without sessions.
 
@@ -114,6 +115,7 @@ class Neighbours:
         self._mark_names = mark_names
         self._own_uses = None if devices.alone else own_uses
         self._peer_uses = peer_uses
+        self._homes = homes
         self._absences = store if isinstance(store, TellsAbsences) else None
         self._sorted = _Sorted()
         self._told_uses = frozenset[UnleasedUse]()
@@ -133,6 +135,8 @@ class Neighbours:
             mine = replace(mine, uses=await self._own_uses.now(same_round=same_round))
         if self._initiators is not None:
             mine = replace(mine, initiators=self._initiators(), reserves=True)
+        if homes := self._homes():
+            mine = replace(mine, homes=homes)
         old, kept = self.old_maps(), self._kept.to_publish() if self._kept else {}
         wanted = (mine, old, kept, state, digest, self._session())  # the record hangs on the session
         if wanted == self._published:

@@ -53,6 +53,7 @@ def wire(
     report: Reports | None = None,
     peer_uses: PeerUses | None = None,
     disk_leases: DiskLeases | None = None,
+    homes: Callable[[], frozenset[str]] = frozenset,
 ) -> Rounds:
     me, store, notice = base.me, base.store, base.recorder.notice
     devices, leases = core.devices, core.leases
@@ -87,6 +88,7 @@ def wire(
         mark_names=mark_names,
         own_uses=own_uses,
         peer_uses=peer_uses,
+        homes=homes,
     )
     nodes = NodeVerbs(me, store, notice)
     running = partial(running_pools, PoolReadings(base.disks, devices, base.policy), base.disks)

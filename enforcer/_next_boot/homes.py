@@ -1,0 +1,57 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The note of the held stacks that this node has used last. It is part of the generator's early copy."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+FILE = "etc/udev/enforcer-homes.json"
+SERVICE = re.compile(r"[\w:.@\\-]{1,200}\.service", re.ASCII)
+_SCHEMA = 1
+_WORD = re.compile(r"[0-9A-Za-z]{1,64}")
+
+
+class Home(NamedTuple):
+    """One stack. Of all nodes that note it, the one with the highest ``rank`` is its home."""
+
+    name: str
+    unit: str  # the instance of enforcer-stack@.service. The stacks of one volume group share it
+    rank: int = 0
+    token: int = 0  # of this node's last lease on it
+    boot_id: str = ""  # in which it has run here last
+    disks: tuple[str, ...] = ()
+    device: str = ""  # the path of an md array
+    starts: bool = False  # udev would start it, and no line does
+    manager: str = ""  # the program that starts it instead
+    users: tuple[str, ...] = ()  # services that were seen using it
+    missed: bool = False  # a boot has waited for its disks in vain
+
+
+def read(root: Path) -> dict[str, Home]:
+    """Read the stacks by their keys. A damaged one is left out, and is noted again when it runs."""
+    try:
+        stored = json.loads((root / FILE).read_bytes())
+        found = {key: _home(each) for key, each in stored["stacks"].items()} if stored["schema"] == _SCHEMA else {}
+    except (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        return {}
+    return {key: home for key, home in found.items() if home and _WORD.fullmatch(key)}
+
+
+def _home(stored: Any) -> Home | None:
+    try:
+        home = Home(**{name: stored[name] for name in Home._fields if name in stored})
+        users = tuple(filter(SERVICE.fullmatch, home.users))
+        home = home._replace(disks=tuple(map(str, home.disks)), users=users)
+    except TypeError:
+        return None
+    is_typed = [*map(type, home)] == [*map(type, Home("", ""))]
+    return home if is_typed and _WORD.fullmatch(home.unit) else None
+
+
+def text(homes: Mapping[str, Home]) -> str:
+    stacks = {key: home._asdict() for key, home in sorted(homes.items())}
+    return json.dumps({"schema": _SCHEMA, "stacks": stacks}, indent=1) + "\n"

@@ -1,0 +1,135 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The verb ``volume-holder`` tells whether another node holds a part of a volume, before LVM activates it.
+
+LVM takes a refused part of a pool for damage, and demands a repair. The answer must never refuse what the gate would
+permit. So a doubt counts as "nobody", and a holder that is gone is dealt with as in a request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Collection, Iterable, Mapping
+from pathlib import Path
+
+from enforcer._hold.listing import dashed
+from enforcer._hold.survey import as_device
+from enforcer._next_boot.layers import VOLUME, Layer
+from enforcer.audit.loose import text, texts
+from enforcer.cluster.claims import refusal
+from enforcer.daemon.control import Answer
+from enforcer.daemon.homes.managers import Undecided, of_ha_guests
+from enforcer.daemon.homes.stacks import POOLS, resources_of
+from enforcer.model.errors import EnforcerError
+from enforcer.model.intent import Caller, Intent
+from enforcer.model.lease import Denied, HeldLease, Liveness
+from enforcer.model.resource import ResourceId, UseKind
+from enforcer.model.volumes import is_change
+from enforcer.policy.engine import decide
+from enforcer.policy.rules import RuleMode
+from enforcer.storage.lvm.maps import VolumeMaps
+from enforcer.storage.lvm.metadata import Group, Volume
+from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks.catalogue import KnownDevices
+from enforcer.workflow.disks.known import Known
+from enforcer.workflow.leasing.in_the_way import InTheWay
+from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.volumes.groups import Groups
+from enforcer.workflow.volumes.letting_go import is_let_go
+
+_LVM = Caller(0, 0, 0, "lvm")
+_ANSWER_S = 8.0  # the client gives up after ten
+
+
+class Holders:
+    def __init__(
+        self,
+        client: LeaseClient,
+        devices: KnownDevices,
+        policy: CurrentPolicy,
+        groups: Groups,
+        maps: VolumeMaps,
+        in_the_way: InTheWay,
+        root: Path,
+    ) -> None:
+        self._client, self._devices, self._policy = client, devices, policy
+        self._groups, self._maps, self._in_the_way, self._root = groups, maps, in_the_way, root
+
+    async def answer(self, request: Mapping[str, object]) -> Answer:
+        """Judge the volume with this ``uuid``, or else with this ``name``, in the group of the ``disks``.
+
+        ``held`` says who holds it, and ``wait_s`` how long the gate would let LVM wait for that node. ``siblings`` are
+        the volumes that no other node can run beside it.
+        """
+        try:
+            async with asyncio.timeout(_ANSWER_S):
+                return await self._answer(texts(request, "disks"), text(request, "name"), text(request, "uuid"))
+        except (OSError, EnforcerError):
+            return {}
+
+    async def _answer(self, paths: Collection[str], name: str, uuid: str) -> Answer:
+        known = self._devices.known
+        asked = [dev for dev, each in known.items() if each.device.path in paths and each.device.start is not None]
+        seen = await self._groups.on(asked[:1]) if asked else None
+        if seen is None or not seen.states:
+            return {}  # below a group on md or LUKS, this node has the lease already
+        group = seen.states[0]
+        volume = group.by_uuid.get(uuid.replace("-", "")) if uuid else group.volumes.get(name.partition("/")[2])
+        if volume is None:
+            return {}
+        disks = {label: known[dev] for dev, label in seen.disks.items() if dev in known}
+        places = {label: frozenset(each.device.resources) for label, each in disks.items()}
+        is_whole = self._maps.leased_whole(group.name, frozenset[ResourceId]().union(*places.values()))
+        parts = group.tied_to([volume])
+        if not is_whole and parts == [volume]:
+            return {}  # a plain volume needs no lease until it is used
+        enforced, wait_s = self._enforced(group, [volume, *parts], disks)
+        places = {label: place for label, place in places.items() if label in enforced}
+        wanted = resources_of(parts, places)
+        if is_whole:
+            wanted = frozenset(disk for part in parts for label in part.disks() for disk in places.get(label, ()))
+        if (denied := await self._denied(wanted)) is None:
+            return {"siblings": await self._siblings(group, volume, is_whole=is_whole)}
+        if await is_let_go(self._client, denied) or all(is_change(x.lease.resource) for x in denied.blocking):
+            wait_s = max(wait_s, self._policy.now.defaults.deadline_s)
+        return {"held": denied.reason, "remedy": denied.remedy, "wait_s": math.ceil(wait_s)}
+
+    def _enforced(self, group: Group, parts: Iterable[Volume], disks: Mapping[str, Known]) -> tuple[set[str], float]:
+        """Select the disks on which the gate can refuse one of these volumes, and return its longest wait."""
+        labels, wait_s = set(), 0.0
+        for part in parts:
+            for label, disk in disks.items():
+                device = as_device(disk.device, group.name, part)
+                decision = decide(self._policy.now, Intent(0, UseKind.DM_LOAD, _LVM, device=device), disk.facts)
+                if decision.mode is RuleMode.ENFORCE:
+                    labels.add(label)
+                    wait_s = max(wait_s, decision.wait_s)
+        return labels, wait_s
+
+    async def _denied(self, wanted: Collection[ResourceId]) -> Denied | None:
+        blocking = await self._blocking(wanted)
+        if blocking and await self._in_the_way.freed(blocking):
+            blocking = await self._blocking(wanted)
+        return self._in_the_way.explain(refusal(blocking)) if blocking else None
+
+    async def _blocking(self, wanted: Collection[ResourceId]) -> tuple[HeldLease, ...]:
+        found = [held for lun in sorted({x.lun for x in wanted}) for held in await self._client.store.leases(lun)]
+        return tuple(held for held in found if self._stays(held) and any(map(held.lease.resource.meets, wanted)))
+
+    def _stays(self, held: HeldLease) -> bool:
+        """Tell whether a request would neither take a lease over nor evict its holder."""
+        if self._client.is_mine(held):
+            return False
+        if self._client.store.name == "external":  # that program decides about takeovers itself
+            return held.liveness is Liveness.LIVE
+        return held.liveness in (Liveness.LIVE, Liveness.STRANDED)
+
+    async def _siblings(self, group: Group, volume: Volume, *, is_whole: bool) -> list[Layer]:
+        pools = {each.name for each in group.parts(volume) if each.kind in POOLS}
+        tied = (x for x in group.volumes.values() if is_whole or x.name in pools or not pools.isdisjoint(x.made_of))
+        named = {f"{group.name}/{each.name}": each for each in tied if each.visible and each is not volume}
+        try:
+            managed = await asyncio.to_thread(of_ha_guests, self._root, named)
+        except Undecided:
+            return []
+        return [Layer(VOLUME, name, dashed(each.uuid)) for name, each in named.items() if name not in managed]

@@ -1,0 +1,76 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds the stacks that Pacemaker, Proxmox's HA or the kubelet manages. These choose the node themselves."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Collection, Iterable
+from pathlib import Path
+
+from enforcer.cluster.view import ClusterView, NoCluster, Use
+from enforcer.daemon.homes.stacks import HeldStack
+from enforcer.model.lease import Lease
+from enforcer.model.resource import DevNum, UseKind
+from enforcer.storage.kubelet_mounts import kubelet_mounts
+
+PACEMAKER, PROXMOX, KUBELET = "Pacemaker", "Proxmox's HA", "the kubelet"
+_STARTERS = {
+    PACEMAKER: re.compile(r"pacemaker(_remote)?\.service"),
+    PROXMOX: re.compile(r"pve-ha-lrm\.service"),
+    KUBELET: re.compile(r"(kubelet|k3s|rke2)(-.*)?\.service|(cri-containerd|crio)-.*\.scope"),
+}
+_OF_GUEST = re.compile(r"[/_](?:vm|base)-([0-9]+)-")  # PVE::Storage::LVMPlugin and LvmThinPlugin
+_HA_RESOURCE = re.compile(r"^(?:vm|ct):\s*([0-9]+)", re.MULTILINE)
+
+
+class Undecided(Exception):
+    """A manager cannot tell yet. The text says which, and why."""
+
+
+def starter_of(leases: Iterable[Lease]) -> str:
+    """Name the manager whose program has taken one of these leases, or return ""."""
+    units = {lease.facts.get("unit", "") for lease in leases}
+    return next((name for name, pattern in _STARTERS.items() if any(map(pattern.fullmatch, units))), "")
+
+
+def of_ha_guests(root: Path, volumes: Collection[str]) -> set[str]:
+    """Select the volumes of guests that Proxmox's HA manages. Not for the loop. Raises Undecided."""
+    guests = {name: found[1] for name in volumes if (found := _OF_GUEST.search(name))}
+    try:
+        if not guests or not (root / "etc/pve").exists():
+            return set()
+        (root / "etc/pve/.members").stat()  # it is there while pmxcfs is mounted
+        file = root / "etc/pve/ha/resources.cfg"
+        managed = _HA_RESOURCE.findall(file.read_text(errors="replace")) if file.exists() else []
+    except OSError as error:
+        raise Undecided(f"Proxmox: /etc/pve cannot be read: {error.strerror}") from None
+    return {name for name, guest in guests.items() if guest in managed}
+
+
+class Managers:
+    def __init__(self, view: ClusterView, root: Path) -> None:
+        self._view, self._root = view, root
+
+    def can_ask(self, manager: str) -> bool:
+        """Tell whether :meth:`of` knows a manager's configuration. Pacemaker may run without being the view."""
+        return manager != PACEMAKER or not isinstance(self._view, NoCluster)
+
+    async def of(self, stack: HeldStack) -> str:
+        """Name the manager whose configuration has a stack, or return "". Raises Undecided."""
+        if await asyncio.to_thread(of_ha_guests, self._root, stack.volumes):
+            return PROXMOX
+        # An objection names no resource if that is stopped. So the cluster must first be known to object to nothing.
+        cluster = await self._view.opinion(Use(None, (), (), UseKind.DM_LOAD))
+        use = Use(None, tuple(sorted(stack.resources)), stack.aliases, UseKind.DM_LOAD)
+        opinion = cluster if cluster.objects else await self._view.opinion(use)
+        if cluster.objects or (opinion.may_pass and not opinion.resource):
+            raise Undecided(f"{PACEMAKER}: {opinion.reason}")
+        return PACEMAKER if opinion.objects or opinion.resource else ""
+
+    def of_pods(self) -> set[DevNum]:
+        """List the devices that a driver has brought for the kubelet. It expects a local volume to be there."""
+        try:
+            return {each.dev for each in kubelet_mounts(self._root) if "local-volume" not in each.path}
+        except OSError:
+            return set()

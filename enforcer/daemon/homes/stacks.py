@@ -1,0 +1,188 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Divides what the hold keeps down into the stacks that one node runs at a time, and finds the running ones."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from enforcer._hold import udev
+from enforcer._hold.exposure import Exposure
+from enforcer._hold.lines import is_leased_whole
+from enforcer._hold.listing import Listing, dashed
+from enforcer._hold.md_settings import digits
+from enforcer._hold.members import Kind, Metadata
+from enforcer._hold.survey import Stack, Survey
+from enforcer._next_boot.layers import BCACHE, MD, VOLUME, Layer
+from enforcer.model import volumes
+from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.storage import names
+from enforcer.storage.lvm.metadata import Group, Volume
+from enforcer.workflow.disks.catalogue import KnownDevices
+
+POOLS = ("thin-pool", "vdo-pool")
+
+
+@dataclass(frozen=True, slots=True)
+class HeldStack:
+    """An md array, a member of bcache, a group that is leased whole, or a volume with those that depend on it."""
+
+    key: str  # the same on all nodes
+    unit: str
+    name: str
+    kind: Kind
+    members: frozenset[DevNum]
+    disks: frozenset[ResourceId]  # of the members
+    resources: frozenset[ResourceId]  # a node that runs it has leases on these
+    own_luns: frozenset[str]  # that hold nothing else
+    layers: tuple[Layer, ...]  # that udev would start without the hold
+    has_line: bool  # that starts it at boot
+    volumes: frozenset[str] = frozenset()  # GROUP/VOLUME
+    device: str = ""  # the path of an md array, while it runs
+
+    @property
+    def aliases(self) -> tuple[str, ...]:
+        groups = {f"vg:{name.partition('/')[0]}" for name in self.volumes}
+        return (*sorted(groups), *sorted(f"lv:{name}" for name in self.volumes))
+
+    def meets(self, resource: ResourceId) -> bool:
+        """Tell whether the lease of a resource is for a use of this stack, or of its disks."""
+        return not volumes.is_change(resource) and any(map(resource.meets, self.resources))
+
+    def running(self, devices: KnownDevices, root: Path) -> list[Device]:
+        """List its devices and all that lie on them, if it runs here."""
+        above = {each.dev: each for dev in self.members for each in devices.above(dev)}
+        if self.kind is Kind.BCACHE:  # no device lies on a cache
+            registered = (dev for dev in self.members if (root / f"sys/dev/block/{dev}/bcache").exists())
+            own = [known.device for dev in registered if (known := devices.known.get(dev))]
+        elif self.kind is Kind.MD:
+            own = [each for each in above.values() if each.name.startswith("md")]
+        else:
+            own = [each for each in above.values() if volumes.volume_name(each) in self.volumes]
+        numbers = {each.dev for each in own}
+        return [*own, *(x for x in above.values() if x.dev not in numbers and not numbers.isdisjoint(x.below))]
+
+
+class Stacks:
+    """The result of one look of the hold. ``of_lines``: the layers that lines start at boot. Not for the loop."""
+
+    def __init__(self, survey: Survey, listing: Listing, exposure: Exposure, of_lines: Iterable[Layer]) -> None:
+        self._survey, self._listing, self._exposure = survey, listing, exposure
+        self._of_lines = {each.name if each.kind == VOLUME else each.uuid for each in of_lines}
+        self._parts: dict[str, set[ResourceId]] = {}  # by LUN
+        for resource in (each for device in survey.on_disks for each in device.resources if each.path):
+            self._parts.setdefault(resource.lun, set()).add(resource)
+        self.by_key = {each.key: each for stack in survey.stacks for each in self._divide(stack)}
+        self._read = {str(x) for device in survey.on_disks if device.dev not in survey.unread for x in device.resources}
+        bare = (dev for dev, member in survey.members.items() if member.kind is Kind.LVM and not member.metadata)
+        self._bare = {str(each) for dev in bare for each in survey.devices[dev].device.resources}
+
+    def show_all(self, disks: Collection[str], *, was_there: bool) -> bool:
+        """Tell whether a stack on these disks would be listed. A first read may miss metadata that is being written."""
+        return self._read.issuperset(disks) and (was_there or self._bare.isdisjoint(disks))
+
+    def _divide(self, stack: Stack) -> Iterator[HeldStack]:
+        if stack.metadata is not None:
+            group = stack.metadata.group
+            if is_leased_whole(self._survey, self._listing, stack):
+                yield self._of_volumes(stack, group, None, [*stack.enforced])
+            else:
+                for base, tied in _by_base(stack.metadata, stack.active).items():
+                    yield self._of_volumes(stack, group, group.volumes[base], tied)
+        elif stack.kind is not Kind.LVM:
+            yield self._of_members(stack)
+
+    def _of_members(self, stack: Stack) -> HeldStack:
+        uuid, disks = next(iter(stack.members.values())).uuid, self._disks(stack.members)
+        named = (path for path, each in self._exposure.real_root.md.uuids.items() if digits(each) == digits(uuid))
+        path = next((each for each in named if each.startswith("/")), f"/dev/md/{stack.name}")
+        layer = Layer(MD, path, uuid) if stack.kind is Kind.MD else Layer(BCACHE, stack.name, uuid)
+        return HeldStack(
+            key=_key(uuid),
+            unit=digits(uuid),
+            name=stack.describe(),
+            kind=stack.kind,
+            members=frozenset(stack.members),
+            disks=disks,
+            resources=disks,
+            own_luns=self._filled(disks),
+            layers=(layer,) if self._exposure.would_start(stack, []) else (),
+            has_line=uuid in self._of_lines,
+            device=self._path_of_array(stack),
+        )
+
+    def _of_volumes(self, stack: Stack, group: Group, base: Volume | None, tied: list[Volume]) -> HeldStack:
+        """Without ``base``, the group is leased whole."""
+        labels = {dev: member.uuid.replace("-", "") for dev, member in stack.members.items()}
+        places = {label: self._disks([dev]) for dev, label in labels.items()}
+        parts = group.tied_to(tied)
+        used = {label for part in parts for label in part.disks()}
+        own = {each.name for each in parts}
+        others = (x for x in group.volumes.values() if x.name not in own and not x.name.endswith("_pmspare"))
+        shared = {label for each in others for label in each.disks()}
+        disks = self._disks(dev for dev, label in labels.items() if label in used or base is None)
+        named = {f"{group.name}/{each.name}": each for each in tied}
+        starting = (item for item in named.items() if self._exposure.would_start(stack, [item[1]]))
+        return HeldStack(
+            key=_key(group.uuid + (base.uuid if base else "")),
+            unit=group.uuid,
+            name=f"the volume {group.name}/{base.name}" if base else f"the volume group {group.name}",
+            kind=Kind.LVM,
+            members=frozenset(stack.members),
+            disks=disks,
+            resources=resources_of(parts, places) if base else disks,
+            own_luns=self._filled({disk for label in used - shared for disk in places.get(label, ())}),
+            layers=tuple(Layer(VOLUME, name, dashed(each.uuid)) for name, each in starting),
+            has_line=not self._of_lines.isdisjoint(named),
+            volumes=frozenset(named),
+        )
+
+    def _disks(self, members: Iterable[DevNum]) -> frozenset[ResourceId]:
+        return frozenset(each for dev in members for each in self._survey.devices[dev].device.resources)
+
+    def _filled(self, disks: Collection[ResourceId]) -> frozenset[str]:
+        """Name the LUNs that have no other partition than these."""
+        whole = (each for each in disks if not volumes.is_volume(each))
+        return frozenset(each.lun for each in whole if self._parts.get(each.lun, set()).issubset(disks))
+
+    def _path_of_array(self, stack: Stack) -> str:
+        for array in self._survey.arrays if stack.kind is Kind.MD else ():
+            if "p" not in array.name and not stack.members.keys().isdisjoint(array.below):
+                name = udev.record(self._survey.root, array.dev).properties.get("MD_DEVNAME")
+                return f"/dev/md/{name}" if name else array.path
+        return ""
+
+
+def resources_of(parts: Iterable[Volume], places: dict[str, frozenset[ResourceId]]) -> frozenset[ResourceId]:
+    """Name the leases of these volumes. ``places``: the resources of each physical volume, by its UUID."""
+    return frozenset(
+        volumes.inside(disk, volumes.VOLUME + names.sanitise(part.uuid))
+        for part in parts
+        for label in part.disks()
+        for disk in places.get(label, ())
+    )
+
+
+def _by_base(metadata: Metadata, active: Iterable[Volume]) -> dict[str, list[Volume]]:
+    """Sort volumes by the name of their pool or origin, which outlasts the others. A mirror is its own base."""
+    group = metadata.group
+    origins = {
+        store: origin
+        for snapshot in group.volumes.values()
+        if snapshot.kind == "snapshot"
+        for origin in metadata.words("segment1/origin", snapshot) & snapshot.made_of
+        for store in snapshot.made_of
+    }
+    found: dict[str, list[Volume]] = {}
+    for volume in active:
+        origin = group.volumes[origins.get(volume.name, volume.name)]
+        pools = (name for name in sorted(origin.made_of) if group.volumes[name].kind in POOLS)
+        found.setdefault(next(pools, origin.name), []).append(volume)
+    return found
+
+
+def _key(uuid: str) -> str:
+    """Shorten a UUID, because the records of all nodes share a megabyte on some stores."""
+    return hashlib.sha256(uuid.encode()).hexdigest()[:12]

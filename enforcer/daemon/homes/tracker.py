@@ -1,0 +1,214 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Keeps the note of the stacks that this node has used last.
+
+A stack stays in the note when it stops, as udev would start it again too. So a shutdown or a drain changes nothing.
+It goes when another node has used it, or when its disks no longer hold it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Collection, Sequence
+from pathlib import Path
+
+from enforcer._hold import switch
+from enforcer._next_boot import homes
+from enforcer._next_boot.homes import Home
+from enforcer.daemon.homes import managers, ranks
+from enforcer.daemon.homes.managers import KUBELET, Managers, Undecided
+from enforcer.daemon.homes.ranks import IDLE, OPEN, Peers
+from enforcer.daemon.homes.stacks import HeldStack, Stacks
+from enforcer.daemon.homes.users import Users
+from enforcer.linux import atomic_file
+from enforcer.model.lease import HeldLease, Holder, Lease, NodeRecord
+from enforcer.model.resource import Device, Mode
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.ticks import tick
+
+log = logging.getLogger(__name__)
+_USERS_S = 27.0  # between two looks for the services that use a stack; a multiple of the other loops' periods
+_MOST_USERS = 32  # of one stack
+
+
+class Tracker:
+    """All methods run on the daemon's loop. ``records()``: those of all nodes, as the last round has read them."""
+
+    def __init__(
+        self,
+        root: Path,
+        me: Holder,
+        devices: Devices,
+        leases: Leases,
+        records: Callable[[], Sequence[NodeRecord]],
+        asked: Managers,
+        users: Users,
+    ) -> None:
+        self._root, self._me, self._devices, self._leases = root, me, devices, leases
+        self._records, self._managers, self._users = records, asked, users
+        # At once, because the first round would take this node's ranks out of the store.
+        self.homes = homes.read(root) if switch.is_on(root) else {}
+        self.stacks: dict[str, HeldStack] = {}
+        self.given_up: dict[str, str] = {}  # the reasons
+        self._written = dict(self.homes)
+        self._write_turn = asyncio.Lock()
+        self._changed = asyncio.Event()
+        self._has_run = asyncio.Event()
+        self._trouble = ""
+        self._configured: dict[str, str] = {}  # by stack: the manager that names it, or "" if all have said no
+        self._running: tuple[object, dict[str, list[Device]]] = None, {}
+        self._peers: tuple[object, Peers] = None, Peers((), me)
+
+    def entries(self) -> frozenset[str]:
+        """Return what this node publishes."""
+        return ranks.entries(self.homes) if self.homes or self.stacks else frozenset()
+
+    def running(self) -> dict[str, list[Device]]:
+        """Return the devices of each stack that runs here."""
+        if self._running[0] != self._devices.changes:
+            found = ((key, stack.running(self._devices, self._root)) for key, stack in self.stacks.items())
+            self._running = self._devices.changes, {key: devices for key, devices in found if devices}
+        return self._running[1]
+
+    def change(self, key: str, home: Home | None) -> None:
+        """Replace a stack in the note, or forget it."""
+        if home != self.homes.get(key):
+            self.homes = {**self.homes, key: home} if home else {x: y for x, y in self.homes.items() if x != key}
+            self._changed.set()
+
+    def give_up(self, key: str, why: str) -> None:
+        """Forget a stack, and log the reason."""
+        if home := self.homes.get(key):
+            log.info("this node is no longer the home of %s: %s", home.name, why)
+            self.given_up[key] = why
+            self.change(key, None)
+
+    async def hear_look(self, found: Stacks) -> None:
+        """Take the stacks of a look of the hold, and write the note."""
+        before, self.stacks, self._running = self.stacks, found.by_key, (None, {})
+        for key, home in self.homes.items():
+            if stack := self.stacks.get(key):
+                self.change(key, _described(home, stack))
+            elif found.show_all(home.disks, was_there=key in before):
+                self.give_up(key, "its disks hold it no more, or it is not held")
+        self._note_running()
+        await self.write()  # first, because a manager or systemd may be slow to answer
+        await asyncio.gather(*map(self._ask_managers, self.running()))
+        self._note_running()
+        await self._note_users(again=True)
+        await self.write()
+
+    async def hear_round(self, _look: object) -> None:
+        """Note the running stacks before the round publishes. A use may be over before the hold looks again."""
+        self._note_running()
+
+    async def hear_leases(self, leases: Collection[HeldLease]) -> None:
+        """Forget the stacks that another node has used since."""
+        for key in self.homes.keys() & self.stacks.keys() - self.running().keys():
+            if node := self._peers_now().later_user(self.stacks[key], self.homes[key], leases, {}):
+                self.give_up(key, f"{node} has used it last")
+
+    async def keep_written(self) -> None:
+        """Write each change, so that no round waits for the disk."""
+        while True:
+            await self._changed.wait()
+            self._changed.clear()
+            await self.write()
+
+    async def watch_users(self) -> None:
+        """Look for the users of running stacks now and then, because an open under a lease asks nobody."""
+        await self._has_run.wait()
+        while True:
+            await tick(_USERS_S)
+            await self._note_users(again=False)
+            await self.write()  # after a failure
+
+    async def write(self) -> None:
+        """Write the note if it has changed. A failure is logged once."""
+        async with self._write_turn:
+            if (now := self.homes) == self._written:
+                return
+            try:
+                text = homes.text(now)
+                await asyncio.to_thread(atomic_file.write, self._root / homes.FILE, text, mode=0o644, durable=True)
+                self._written, self._trouble = now, ""
+            except OSError as error:
+                if str(error) != self._trouble:
+                    log.error("the next boot will not know which stacks this node has used: %s", error)
+                self._trouble = str(error)
+
+    def _peers_now(self) -> Peers:
+        if (records := self._records()) is not self._peers[0]:
+            self._peers = records, Peers(records, self._me)
+        return self._peers[1]
+
+    def _note_running(self) -> None:
+        for key, devices in self.running().items():
+            stack, before = self.stacks[key], self.homes.get(key)
+            home, leases = before or Home(stack.name, stack.unit), self._leases_of(stack)
+            token = max((lease.token for lease in leases), default=0)
+            if leases and (not ranks.is_older_than_lease(leases) or self._is_open(devices)):
+                if token != home.token or home.rank <= OPEN:
+                    home = home._replace(rank=max(home.rank, self._peers_now().rank_above(stack, token)))
+            elif not leases and home.rank == IDLE and self._is_open(devices):
+                home = home._replace(rank=OPEN)
+            elif not leases and before is None:
+                continue
+            home = home._replace(token=token or home.token, manager=self._manager(key, home, leases))
+            self.change(key, _described(home, stack)._replace(boot_id=self._me.boot_id))
+            self._has_run.set()
+
+    def _leases_of(self, stack: HeldStack) -> list[Lease]:
+        held = filter(None, map(self._leases.of, {whole for each in stack.resources for whole in each.wholes()}))
+        return [each.lease for each in held if each.life.live and each.lease.mode is not Mode.PR]
+
+    def _is_open(self, devices: Sequence[Device]) -> bool:
+        below = {dev for each in devices for dev in each.below}
+        return any(self._devices.uses.in_use(each.dev) for each in devices if each.dev not in below)
+
+    def _manager(self, key: str, home: Home, leases: Sequence[Lease]) -> str:
+        """The kubelet unmounts a volume before a shutdown, so what was seen of it counts for the whole boot."""
+        starter = managers.starter_of(leases)
+        if starter == KUBELET or (home.manager == KUBELET and home.boot_id == self._me.boot_id):
+            return KUBELET
+        if key not in self._configured:
+            return starter or home.manager
+        return self._configured[key] or (starter if not self._managers.can_ask(starter) else "")
+
+    async def _ask_managers(self, key: str) -> None:
+        stack = self.stacks[key]
+        devices = {*stack.members, *(each.dev for each in self.running().get(key, ()))}
+        if not devices.isdisjoint(await asyncio.to_thread(self._managers.of_pods)):
+            self._configured[key] = KUBELET
+            return
+        with contextlib.suppress(Undecided):
+            self._configured[key] = await self._managers.of(stack)
+
+    async def _note_users(self, *, again: bool) -> None:
+        """``again`` asks also whether the known users may still wait."""
+        running = {key: devices for key, devices in self.running().items() if key in self.homes}
+        writers = self._leases.uses.writers() if running else {}
+        for key, devices in running.items():
+            older = filter(None, (self._devices.uses.older.use(each.dev) for each in devices))
+            processes = {each.pid for use in older for each in use.found.writers}
+            processes.update(pid for each in devices for pid in writers.get(each.dev, ()) if pid)
+            known = {*home.users} if (home := self.homes.get(key)) else set()
+            seen = await asyncio.to_thread(self._users.services, processes) if processes else set()
+            if asked := seen | known if again else seen - known:
+                with contextlib.suppress(OSError):  # systemd does not answer, so the known ones stay
+                    users = (known - asked) | await asyncio.to_thread(self._users.may_wait, asked)
+                    newest = sorted(users, key=lambda each: (each not in seen, each))[:_MOST_USERS]
+                    if home := self.homes.get(key):
+                        self.change(key, home._replace(users=tuple(sorted(newest))))
+
+
+def _described(home: Home, stack: HeldStack) -> Home:
+    return home._replace(
+        name=stack.name,
+        disks=tuple(sorted(map(str, stack.disks))),
+        device=stack.device or home.device,
+        starts=bool(stack.layers) and not stack.has_line,
+        missed=False,
+    )

@@ -1,0 +1,164 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The verb ``home-stack`` tells ``enforcer-stack@`` what to start. It takes no lease: the gate is still asked.
+
+A boot starts no takeover for a stack. A node that holds it has used it last, also if that node is gone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from typing import NamedTuple
+
+from enforcer._next_boot.homes import Home
+from enforcer._next_boot.layers import MD, Layer
+from enforcer.cluster.claims import may_take_over, refusal
+from enforcer.cluster.store import Telling, look
+from enforcer.daemon.control import Answer
+from enforcer.daemon.homes.managers import Managers, Undecided
+from enforcer.daemon.homes.ranks import Peers
+from enforcer.daemon.homes.stacks import HeldStack
+from enforcer.daemon.homes.tracker import Tracker
+from enforcer.model.errors import StoreUnavailable
+from enforcer.model.lease import HeldLease, Liveness
+from enforcer.model.resource import Mode
+from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.leasing.store_state import StoreState
+
+STORE, DISKS, MANAGER, PEER, NOTHING = "store", "disks", "manager", "peer", "nothing"  # for which the boot waits
+_DISKS_S = 90.0  # systemd's default limit for a device
+_DAY_S = 86_400.0
+_UNHEARD_S = 60.0
+_HOLDER_S = 15.0  # a probe or a command of LVM lets go by then
+
+
+class Verdict(NamedTuple):
+    """Start the ``layers``, or ask again while there is a ``wait``. Otherwise the stack stays down for ``why``."""
+
+    why: str = ""
+    wait: str = ""
+    layers: tuple[Layer, ...] = ()
+
+
+class Verdicts:
+    """``look_again`` asks the hold for a look."""
+
+    def __init__(
+        self,
+        tracker: Tracker,
+        client: LeaseClient,
+        state: StoreState,
+        managers: Managers,
+        look_again: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._tracker, self._client, self._state = tracker, client, state
+        self._managers, self._look_again = managers, look_again
+        self._names: dict[str, dict[str, str]] = {}  # by unit and key; a round may forget a stack before its unit asks
+        for key, home in tracker.homes.items():
+            self._names.setdefault(home.unit, {})[key] = home.name
+        self._since_s: dict[tuple[str, str], float] = {}
+
+    async def answer(self, request: Mapping[str, object]) -> Answer:
+        """Judge each stack of a unit that the note had at the daemon's start."""
+        names = self._names.get(str(request.get("unit")), {})
+        absent = (key for key in names if key in self._tracker.homes and key not in self._tracker.stacks)
+        if self._state.adopted and any(self._waited_s(key, DISKS) < _DISKS_S for key in absent):
+            await self._look_again()
+        seen = _Seen(self._client)
+        verdicts = await asyncio.gather(*(self._judge(key, seen) for key in names))
+        await self._tracker.write()
+        return {"stacks": [{"name": x, **each._asdict()} for x, each in zip(names.values(), verdicts, strict=True)]}
+
+    def _waited_s(self, key: str, what: str) -> float:
+        now_s = asyncio.get_running_loop().time()
+        return now_s - self._since_s.setdefault((key, what), now_s)
+
+    async def _judge(self, key: str, seen: _Seen) -> Verdict:
+        tracker = self._tracker
+        if (home := tracker.homes.get(key)) is None:
+            return Verdict(tracker.given_up.get(key, "this node is not its home"))
+        if home.boot_id == self._client.me.boot_id or key in tracker.running() or not home.starts:
+            return Verdict()
+        if home.manager:
+            return Verdict(f"{home.manager} manages it")
+        if trouble := self._state.trouble or ("" if self._state.adopted else "it has not answered yet"):
+            return Verdict(f"the lease store: {trouble}", STORE)
+        if (stack := tracker.stacks.get(key)) is None:
+            return self._without_disks(key, home)
+        if denied := self._client.may_not_ask({each.lun for each in stack.disks}):
+            return Verdict(denied.reason)
+        try:
+            if manager := await self._managers.of(stack):
+                tracker.change(key, home._replace(manager=manager))
+                return Verdict(f"{manager} manages it")
+            return self._by_store(stack, home, await seen.now())
+        except Undecided as error:
+            return Verdict(str(error), MANAGER)
+        except StoreUnavailable as error:
+            return Verdict(f"the lease store: {error}", STORE)
+
+    def _without_disks(self, key: str, home: Home) -> Verdict:
+        """udev would start it whenever they come. But a LUN that was taken away must not delay each boot."""
+        waited_s = self._waited_s(key, DISKS)
+        if waited_s >= _DAY_S:
+            return self._give_up(key, "its disks have been missing for a day")
+        if waited_s >= _DISKS_S:
+            self._tracker.change(key, home._replace(missed=True))
+        return Verdict("its disks", NOTHING if home.missed else DISKS)
+
+    def _by_store(self, stack: HeldStack, home: Home, now: _Store) -> Verdict:
+        key, peers = stack.key, now.peers
+        if node := peers.later_user(stack, home, now.leases, now.grants):
+            return self._give_up(key, f"{node} has used it last")
+        held = [x for x in now.leases if stack.meets(x.lease.resource) and not self._client.is_mine(x)]
+        others = tuple(x for x in held if peers.is_other(x.lease.holder) and not _is_gone_reader(x))
+        if others:
+            return self._when_held(stack, others, peers)
+        if own := tuple(x for x in held if not may_take_over(x)):  # of an earlier boot, whose end is not proven
+            denied = refusal(own)
+            return Verdict(f"its lease: {'; '.join(filter(None, (denied.reason, denied.remedy)))}", NOTHING)
+        if peers.unheard() and self._waited_s(key, "unheard") < _UNHEARD_S:
+            return Verdict(f"the report of {', '.join(peers.unheard())}", PEER)
+        named = (each._replace(name=home.device or each.name) if each.kind == MD else each for each in stack.layers)
+        return Verdict(layers=tuple(named))
+
+    def _when_held(self, stack: HeldStack, held: tuple[HeldLease, ...], peers: Peers) -> Verdict:
+        holder = held[0].lease.holder.node
+        if all(each.liveness is Liveness.LIVE for each in held) and self._waited_s(stack.key, PEER) < _HOLDER_S:
+            return Verdict(f"the lease that {holder} holds", PEER)
+        # The ranks say more than the lease of a reader, or of a node that only runs the stack since before the gate.
+        if holder in peers.ranks(stack) or all(each.lease.mode is Mode.PR for each in held):
+            return Verdict(f"{holder} holds it")
+        return self._give_up(stack.key, f"{holder} holds it")
+
+    def _give_up(self, key: str, why: str) -> Verdict:
+        self._tracker.give_up(key, why)
+        return Verdict(why)
+
+
+class _Store(NamedTuple):
+    peers: Peers
+    leases: tuple[HeldLease, ...]
+    grants: Mapping[str, tuple[str, int]]
+
+
+class _Seen:
+    """One look at the whole store for all stacks of a question, if any needs it."""
+
+    def __init__(self, client: LeaseClient) -> None:
+        self._client = client
+        self._turn = asyncio.Lock()
+        self._found: _Store | None = None
+
+    async def now(self) -> _Store:
+        """Raises StoreUnavailable."""
+        async with self._turn:
+            if self._found is None:
+                told: Telling = await look(self._client.store)
+                leases, grants = await told.leases(), await told.last_grants()  # first: a rank comes after its lease
+                self._found = _Store(Peers(await told.nodes(), self._client.me), leases, grants)
+            return self._found
+
+
+def _is_gone_reader(held: HeldLease) -> bool:
+    return held.lease.mode is Mode.PR and held.liveness is not Liveness.LIVE

@@ -1,0 +1,63 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Wires the homes of the held stacks."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+from enforcer.daemon._hold.looks import Look
+from enforcer.daemon.core import Base, Core
+from enforcer.daemon.feature import Feature
+from enforcer.daemon.homes.holders import Holders
+from enforcer.daemon.homes.managers import Managers
+from enforcer.daemon.homes.stacks import Stacks
+from enforcer.daemon.homes.tracker import Tracker
+from enforcer.daemon.homes.users import Users
+from enforcer.daemon.homes.verdicts import Verdicts
+from enforcer.workflow.leasing._peer_uses import PeerUses
+from enforcer.workflow.leasing.in_the_way import InTheWay
+from enforcer.workflow.volumes.groups import Groups
+
+
+@dataclass(frozen=True, kw_only=True)
+class Homes(Feature):
+    entries: Callable[[], frozenset[str]]  # to publish
+
+
+def wire(
+    base: Base,
+    core: Core,
+    look_again: Callable[[], Awaitable[None]],
+    after_look: Callable[[Callable[[Look], Awaitable[None]]], None],
+    groups: Groups,
+    in_the_way: InTheWay,
+    peers: PeerUses,
+) -> Homes:
+    """``look_again`` and ``after_look`` are those of the hold."""
+    root = base.start.root
+    managers = Managers(core.view, root)
+    tracker = Tracker(root, base.me, core.devices, core.leases, lambda: peers.records, managers, Users(root))
+    verdicts = Verdicts(tracker, core.client, base.store_state, managers, look_again)
+    holders = Holders(core.client, core.devices, base.policy, groups, base.volume_maps, in_the_way, root)
+
+    async def hear(look: Look) -> None:
+        await tracker.hear_look(await asyncio.to_thread(_stacks_of, look))
+
+    after_look(hear)
+    # A gate that only records would let a start pass although another node has just taken the stack.
+    starts = {} if base.start.audit_only else {"home-stack": verdicts.answer}
+    return Homes(
+        entries=tracker.entries,
+        acting={**starts, "volume-holder": holders.answer},
+        on_look=(tracker.hear_round,),
+        on_leases=(tracker.hear_leases,),
+        on_stop=(tracker.write,),
+        loops=(tracker.keep_written, tracker.watch_users),
+    )
+
+
+def _stacks_of(look: Look) -> Stacks:
+    started = (look.lines.get(line.disk, ()) for line in look.boot.lines if look.boot.starter(line))
+    return Stacks(look.survey, look.listing, look.exposure, (layer for layers in started for layer in layers))
