@@ -1,21 +1,35 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The check of the next boot agrees with the boot that the real systemd plans, before and after setup --fstab."""
+"""The check of the next boot agrees with the boot that the real systemd plans, without the note and with it."""
 
 from __future__ import annotations
 
+import re
 from types import SimpleNamespace
 
 import pytest
 from lab_boot import PREPARE, installed
 
-from enforcer._next_boot import tables
+from enforcer._next_boot import note, tables
 from enforcer._next_boot.check import Site, early_uses
-from enforcer._next_boot.edit import with_option
-from enforcer.cli._fstab import _obstacles
+from enforcer._next_boot.note import LEASED, LOCAL, MANAGED, Note
+from enforcer.daemon._hold import services
 from enforcer.model.resource import Device, DevNum
 
 DISK = Device(DevNum(8, 240), "sdx", (), ("/dev/sdx", "wwn-0x5000c50015ea71ac"))
 MOUNT = "srv-db.mount"
+
+
+SHARED = '[store]\nkind = "etcd"\n'
+
+
+def noting(node, disks, **more):
+    node.put("etc/enforcer/enforcer.toml", SHARED)
+    node.put(note.FILE, Note({"/dev/sdy": LOCAL, **disks}, **more).text())
+    return node
+
+
+def started(node):
+    return set(re.findall(r"Action: (\S+) -> start", node.plan))
 
 
 def required_by(node, unit):
@@ -46,9 +60,8 @@ def test_the_check_knows_what_systemd_starts_and_what_stops_its_boot(fstab):
         assert bool(uses) == (f"Action: {MOUNT} -> start" in node.plan)
         assert any(use.fails_with for use in uses) == (MOUNT in required_by(node, "local-fs.target"))
     if uses:
-        first, *others = fstab.split("\n")
         with installed() as node:
-            node.boot("\n".join([with_option(first.encode(), crypttab=False).decode(), *others]))
+            noting(node, {"/dev/sdx": LEASED}).boot(fstab)
             assert f"Action: {PREPARE} -> start" in node.plan and MOUNT not in required_by(node, "local-fs.target")
             assert not early_uses(node.top, Site(), [DISK], lambda *_: True)
 
@@ -64,15 +77,65 @@ def test_the_check_knows_what_systemd_starts_and_what_stops_its_boot(fstab):
     ],
     ids=range(5),
 )
-def test_a_line_is_left_if_the_option_would_make_an_ordering_cycle(unit, text, is_left):
+def test_a_line_stays_early_if_waiting_would_make_an_ordering_cycle(unit, text, is_left):
     with installed() as node:
         node.put(f"etc/systemd/system/{unit}", text)
         node.put("etc/systemd/system/boot.target.d/more.conf", f"[Unit]\nWants={unit}")
         node.boot("/dev/sdx /srv/db ext4 x-systemd.growfs,usrquota 0 2\n/srv/db/home /export none bind")
-        (use,) = early_uses(node.top, Site(), [DISK], lambda *_: True)
-        found = _obstacles(
-            [use],
-            tables.read(node.top / "etc/fstab"),
-            SimpleNamespace(get=lambda unit, key: node.of(unit, key.replace("tPath", "t Path"))),
-        )
-        assert unit in found[use.line] if is_left else not found
+        manager = SimpleNamespace(get=lambda unit, key: node.of(unit, key.replace("tPath", "t Path")))
+        needed = services.find(node.top, tables.read(node.top / "etc/fstab"), {}, manager, Note()).needed
+        assert needed.get("/srv/db") == (unit if is_left else None)
+    with installed() as node:
+        node.put(f"etc/systemd/system/{unit}", text)
+        node.put("etc/systemd/system/boot.target.d/more.conf", f"[Unit]\nWants={unit}")
+        noting(node, {"/dev/sdx": LEASED}, needed=needed)
+        node.boot("/dev/sdx /srv/db ext4 x-systemd.growfs,usrquota 0 2\n/srv/db/home /export none bind")
+        assert node.is_local(MOUNT) == is_left
+
+
+@pytest.mark.parametrize("options", ["defaults", "_netdev", "context=a\\040b,x-systemd.after=dev-a\\x2db.device", ""])
+def test_a_plain_line_waits_if_it_is_noted_as_leased_or_not_at_all_and_keeps_its_options(options):
+    with installed() as node:
+        lines = f"/dev/sdx /srv/db ext4 {options}\n/dev/sdy /local ext4 defaults\n/dev/sdz /new ext4 defaults"
+        noting(node, {"/dev/sdx": LEASED}).boot(lines)
+        assert [node.is_local(unit) for unit in (MOUNT, "local.mount", "new.mount")] == [False, True, False]
+        assert PREPARE in node.of(MOUNT, "Requires") and MOUNT in node.of("remote-fs.target", "Requires")
+        (kept,) = node.of(MOUNT, "Options")
+        assert kept.startswith(options.replace("\\040", " ").partition(",")[0]) and node.said == ""
+        assert ("dev-a\\x2db.device" in node.of(MOUNT, "After")) == ("after" in options)
+
+
+def test_a_new_line_does_not_wait_if_the_system_or_the_store_needs_it_or_its_disk():
+    with installed() as node:
+        lines = "/dev/sda / btrfs\n/dev/sda /home btrfs\n/dev/sdb /boot xfs\n/dev/sdc /srv xfs\n"
+        noting(node, {}, needed={"/var/lib/etcd": "etcd"}).boot(f"{lines}/srv/etcd /var/lib/etcd none bind")
+        assert not [unit for unit in started(node) if unit.startswith(("enforcer-prepare", "enforcer-seal@"))]
+
+
+def test_without_the_gate_a_leased_line_is_left_out_and_one_that_the_note_does_not_know_is_not():
+    with installed() as node:
+        noting(node, {"/dev/sdx": LEASED}).boot("/dev/sdx /srv/db ext4\n/dev/sdz /new ext4", "enforcer=off")
+        assert MOUNT not in started(node) and node.is_local("new.mount") and "leaves the line out" in node.said
+
+
+@pytest.mark.parametrize(
+    "options", ["defaults", "_netdev", "x-enforcer", "x-systemd.automount", "x-systemd.wanted-by=boot.target"]
+)
+def test_beside_pacemaker_no_line_starts_a_managed_disk_and_no_target_waits_for_another_leased_one(options):
+    with installed() as node:
+        lines = f"/dev/sdx /srv/db ext4 {options}\n/srv/db/a /export none bind\n/dev/sdw none swap sw\n"
+        disks = {"/dev/sdx": MANAGED, "/dev/sdw": MANAGED, "/dev/sdz": LEASED}
+        noting(node, disks, pacemaker=True).boot(f"{lines}/dev/sdz /other ext4 _netdev\n/other/a /a none bind")
+        assert not started(node) & {MOUNT, "srv-db.automount", "export.mount", "dev-sdw.swap"}
+        assert {"other.mount", "a.mount", "enforcer-prepare@other.service"} <= started(node)
+        for target in ("local-fs.target", "remote-fs.target"):
+            assert not {"other.mount", "a.mount"} & (node.of(target, "After") | node.of(target, "Requires"))
+
+
+@pytest.mark.parametrize("options", ["_netdev", "defaults"])
+def test_a_unit_file_on_a_held_stack_waits_without_an_ordering_cycle(options):
+    with installed() as node:
+        node.put(f"etc/systemd/system/{MOUNT}", f"[Mount]\nWhat=/dev/vg/thin\nWhere=/srv/db\nOptions={options}")
+        node.put("etc/systemd/system/boot.target.d/more.conf", f"[Unit]\nWants={MOUNT}")
+        noting(node, {}, units={"/srv/db": ("/dev/vg/thin", "", "noauto")}).boot("")
+        assert PREPARE in node.of(MOUNT, "Requires") & node.of("dev-vg-thin.device", "After") & started(node)
