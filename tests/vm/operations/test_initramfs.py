@@ -1,14 +1,13 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The hold in this machine's own initramfs of Debian. The guest never leaves it, so it needs no image and no daemon.
 
-tests/vm/systems/test_hold.py has whole systems, and dracut.
+tests/vm/systems/test_hold_roots.py has whole systems, and dracut.
 """
 
 from __future__ import annotations
 
 import re
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -19,101 +18,53 @@ from tools.lab import kvm, real_initramfs
 from tools.lab.disk import SharedDisk
 from tools.lab.kernels import Kernel
 from tools.lab.lab import Lab
-from tools.lab.vm import Node
 
 WWN = 0x5000C50015EA7400
-*LISTED, LOCAL = (SharedDisk(name, 32 << 20, WWN + n) for n, name in enumerate(("md0", "md1", "lvm", "local")))
-UUIDS = {"shared": "1" * 32, "local": "2" * 32}
+UUIDS = {"shared": ":".join(["1" * 8] * 4), "own": ":".join(["2" * 8] * 4)}
+ROOT = "33333333-3333-4333-8333-333333333333"
 MARK_AT = (32 << 20) - 512
-# The guest divides the storage's log into periods, by a write to the last sector of each listed disk.
-MARK = f"for each in $LISTED; do dd if=/dev/zero of=$each seek={MARK_AT // 512} count=1 oflag=direct status=none; done"
+# The guest divides the storage's log into periods, by a write to the last sector of each shared disk.
+MARK = f"for each in $SHARED; do dd if=/dev/zero of=$each seek={MARK_AT // 512} count=1 oflag=direct status=none; done"
 # It runs before Debian's init, and so before udev.
-CREATE = f"""#!/bin/sh -e
-export PATH=/sbin:/bin
+CREATE = """#!/bin/sh -e
+[ "$1" != prereqs ] || exit 0
+export PATH=/sbin:/bin MDADM_NO_UDEV=1
 mkdir -p /proc /sys /dev; mount -t proc proc /proc; mount -t sysfs sys /sys; mount -t devtmpfs dev /dev
 modprobe -a virtio_pci virtio_scsi sd_mod raid1 dm_raid
 disk() {{ # NUMBER
     until found=$(ls /sys/bus/scsi/devices/0:0:$1:0/block) && [ -b "/dev/$found" ]; do sleep 0.1; done 2> /dev/null
     echo "/dev/$found"
 }}
-mirror() {{ MDADM_NO_UDEV=1 mdadm -q --create "$@" --run --force -l 1 --assume-clean --bitmap=internal; }}
+mirror() {{ mdadm -q --create "$@" --run --force -l 1 -n 1 --assume-clean --bitmap=internal; }}
 lvm() {{ DM_DISABLE_UDEV=1 command lvm "$@" --config 'activation/monitoring=0 backup {{ backup=0 archive=0 }}'; }}
-mirror /dev/md0 -n 2 --name shared --uuid {UUIDS["shared"]} $(disk 0) $(disk 1)
-mirror /dev/md1 -n 1 --name local --uuid {UUIDS["local"]} $(disk 3)
-MDADM_NO_UDEV=1 mdadm -q --stop /dev/md0 /dev/md1
-lvm vgcreate -q shared $(disk 2)
-lvm lvcreate -qy -n mirror -L 4m --type raid1 --nosync --alloc anywhere -Zn -Wn shared
-lvm vgchange -q -an shared
-export LISTED="$(disk 0) $(disk 1) $(disk 2)"
-{MARK}
-rm -rf /run/* /dev/shared; umount /dev /sys /proc
+{stacks}
+{mark}
+rm -rf /run/* /dev/shared /dev/plain; umount /dev /sys /proc; unset MDADM_NO_UDEV
 exec /init
 """
-# It runs while the boot waits for its root, after mdadm's first scan. Only another scan can bring the local array
-# back. That one is the last resort, which Debian's script takes in its 20th round.
-# For the control, the disks arrive again under another command line. That saves a second boot.
-REPORT = f"""#!/bin/sh
-[ "$1" = prereqs ] && echo mdadm && exit 0
+# It runs while the boot waits for its root, after mdadm's first scan.
+REPORT = """#!/bin/sh
+[ "$1" = prereqs ] && echo mdadm enforcer-hold && exit 0
 report() {{
     udevadm settle
-    echo "lab: $1:" $(ls /dev/md 2> /dev/null) $(cat /sys/block/dm-*/dm/name 2> /dev/null | grep -v _r)
+    names=$({{ ls /dev/md; cat /sys/block/dm-*/dm/name; cd /dev; ls -d bcache[0-9]; }} 2> /dev/null)
+    echo "lab: $1:" $(echo "$names" | grep -v _r | sort)
 }}
-report "first scan"
-mdadm -q --stop /dev/md/local; udevadm settle
-echo 19 > /run/count.mdadm.initrd; /scripts/local-block/mdadm
-report "last scan"
-{MARK}
-echo enforcer.hold=off > /run/cmdline; mount -o bind /run/cmdline /proc/cmdline
-udevadm trigger --action=add $LISTED
-report "without the hold"
+{steps}
 poweroff -f
 """
 FILES = {
-    **{path: file.text for path, file in layout.shipped(Path("/usr")).items() if "hold" in Path(path).name},
-    f"/{listing.LIST}": listing.Listing(tuple(f"hold:{listing.pattern(disk.wwid)}/*/*" for disk in LISTED)).text(),
+    **{path: file.text for path, file in layout.shipped(Path("/usr")).items() if re.search("hold$|image$", path)},
+    f"/{listing.LIST}": "",
     "/etc/mdadm/mdadm.conf": "".join(f"ARRAY /dev/md/{name} UUID={uuid}\n" for name, uuid in UUIDS.items()),
     "/etc/initramfs-tools/modules": "virtio_pci\nvirtio_scsi\nsd_mod\n",
-    "/etc/initramfs-tools/scripts/local-block/lab": REPORT,
-    "/etc/initramfs-tools/scripts/lab/create": CREATE.replace("\n", '\n[ "$1" != prereqs ] || exit 0\n', 1),
-}
-# The system's group has got its second disk since the list was made. The guest tells the list the UUIDs.
-CREATE_SYSTEM = (
-    CREATE[: CREATE.index("mirror /dev/md0")]
-    + f"""
-lvm vgcreate -q own $(disk 0) $(disk 1)
-lvm lvcreate -qy -an -Zn -n root -L 8m -i 2 own
-lvm lvcreate -qy -an -Zn -n exempt -L 4m own
-lvm lvcreate -qy -an -Zn -n plain -L 4m own
-lvm lvcreate -qy -n mirror -L 4m --type raid1 --nosync -Zn -Wn own
-lvm vgchange -q -an own
-uuid() {{ echo $(lvm $1s --noheadings -o $1_uuid $2); }}
-cat > /{listing.LIST} << END
-rules='hide:uuid/$(uuid pv $(disk 0)) hold:naa.*/*/*'
-system=$(uuid lv own/root) exempt=$(uuid lv own/exempt) groups=$(uuid vg own)
-END
-rm -rf /run/* /dev/own; umount /dev /sys /proc
-exec /init
-"""
-)
-REPORT_SYSTEM = (
-    REPORT[: REPORT.index('report "first scan"')]
-    + """
-report "at first"
-lvm lvchange -an own/exempt; udevadm trigger --action=add -s block
-report "after the disks have come again"
-poweroff -f
-"""
-)
-SYSTEM_FILES = FILES | {
-    "/etc/initramfs-tools/scripts/local-block/lab": REPORT_SYSTEM,
-    "/etc/initramfs-tools/scripts/lab/create": CREATE_SYSTEM.replace("\n", '\n[ "$1" != prereqs ] || exit 0\n', 1),
 }
 # The result must not depend on what else this machine has, or on its own disks.
 # The coldplug of all other devices would take most of the time.
 ONLY_STORAGE = """
 rm -rf /etc/lvm/devices /etc/lvm/lvmlocal.conf /etc/initramfs-tools/hooks/* /etc/udev/rules.d/*
 cd /usr/share/initramfs-tools
-ls hooks | grep -vxE 'dmsetup|enforcer-hold|klibc-utils|kmod|lvm2|mdadm|udev|zz-busybox' | (cd hooks; xargs rm -f)
+ls hooks | grep -vxE 'dmsetup|enforcer-hold|klibc-utils|kmod|lab|lvm2|mdadm|udev|zz-busybox' | (cd hooks; xargs rm -f)
 rm -f scripts/local-top/* scripts/local-premount/*
 sed -i '/trigger --type=subsystems/d; s/trigger --type=devices/& -s block/' scripts/init-top/udev
 """
@@ -125,47 +76,103 @@ def build(kernel: Kernel, files: dict[str, str]) -> bytes:
     return subprocess.run(["zstd", "-dc"], input=made, capture_output=True, check=True).stdout
 
 
-@pytest.fixture
-def node(request: pytest.FixtureRequest) -> Iterator[Node]:
-    """A machine that is switched off, beside blank disks."""
-    lab = Lab(request.config.getoption("--kernel"), 1, [*LISTED, LOCAL], etcd=False, memory_mib=256)
+def boot(request: pytest.FixtureRequest, disks: int, stacks: str, steps: str, files: dict[str, str]):
+    """Create stacks on blank disks, and boot. Returns what has run at each moment, and the log of each shared disk.
+
+    A log has a "w" for each write, and a "|" for each mark.
+    """
+    scripts = {
+        "/etc/initramfs-tools/scripts/lab/create": CREATE.format(stacks=stacks, mark=MARK),
+        "/etc/initramfs-tools/scripts/local-block/lab": REPORT.format(steps=steps),
+    }
+    blank = [SharedDisk(f"disk{number}", 32 << 20, WWN + number) for number in range(disks)]
+    lab = Lab(request.config.getoption("--kernel"), 1, blank, etcd=False, memory_mib=256)
     try:
-        (made,) = lab.nodes
-        made.initramfs.write_bytes(build(lab.kernel, getattr(request, "param", FILES)))
-        made.accel = kvm.accelerator(lab.kernel)
+        (node,) = lab.nodes
+        node.initramfs.write_bytes(build(lab.kernel, FILES | scripts | files))
+        node.accel, node.append = kvm.accelerator(lab.kernel), "rdinit=/scripts/lab/create root=/dev/late"
         for disk in lab.disks:
             disk.start(lab.workdir)
-        yield made
+        node.start(wait=False)
+        try:
+            node.wait_gone(300)
+        finally:
+            print(console := node.console.read_text(errors="replace"))
+        logs = ["".join("|w"[each.offset != MARK_AT] for each in disk.writes_of(node)) for disk in lab.disks]
     finally:
         lab.stop()
-
-
-def reports(node: Node) -> dict[str, list[str]]:
-    """Boot, and return the arrays and volumes that have run at each moment."""
-    node.append = "rdinit=/scripts/lab/create root=/dev/late"
-    node.start(wait=False)
-    try:
-        node.wait_gone(300)
-    finally:
-        print(console := node.console.read_text(errors="replace"))
-    return {moment: names.split() for moment, names in re.findall("lab: (.+):(.*)", console)}
-
-
-@pytest.mark.parametrize("node", [SYSTEM_FILES], indirect=True, ids=["a group on listed disks"])
-def test_only_the_exempt_volumes_of_the_systems_group_start_and_only_once(node: Node) -> None:
-    assert reports(node) == {
-        "at first": ["own-root", "own-exempt"],
-        "after the disks have come again": ["own-root"],
-    }
+    started = {moment: names.split() for moment, names in re.findall("lab: (.+):(.*)", console)}
+    return started, [log for log in logs if "|" in log]
 
 
 @pytest.mark.ci
-def test_only_the_local_mirror_starts_and_no_listed_disk_is_written_until_the_hold_is_off(node: Node) -> None:
-    assert reports(node) == {
-        "first scan": ["local"],
-        "last scan": ["local"],
-        "without the hold": ["local", "shared", "shared-mirror"],
+def test_only_the_systems_mirror_starts_and_no_shared_disk_is_written_also_by_a_script(request):
+    stacks = f"""
+mirror /dev/md0 --name shared --uuid {UUIDS["shared"]} $(disk 0)
+mirror /dev/md1 --name own --uuid {UUIDS["own"]} $(disk 2)
+mdadm -q --stop /dev/md0 /dev/md1
+lvm vgcreate -q shared $(disk 1)
+lvm lvcreate -qy -n mirror -L 4m --type raid1 --nosync --alloc anywhere -Zn -Wn shared
+lvm vgchange -q -an shared
+export SHARED="$(disk 0) $(disk 1)"
+"""
+    # Only another scan can bring the array back. That one is the last resort, which Debian takes in its 20th round.
+    # For the control, the disks arrive again without any settings. That saves a second boot.
+    steps = f"""
+report "first scan"
+mdadm -q --stop /dev/md/own; udevadm settle
+echo 19 > /run/count.mdadm.initrd; /scripts/local-block/mdadm; lvm vgchange -ay --sysinit
+report "last scan"
+{MARK}
+rm /etc/lvm/*.conf /etc/mdadm.conf; echo HOMEHOST '<ignore>' > /etc/mdadm/mdadm.conf; /usr/lib/enforcer/image leave
+udevadm trigger --action=add $SHARED
+report "without the hold"
+"""
+    started, logs = boot(request, 3, stacks, steps, {real_initramfs.LAST_LIST: f"md {UUIDS['own']}\n"})
+    assert started == {
+        "first scan": ["own"],
+        "last scan": ["own"],
+        "without the hold": ["own", "shared", "shared-mirror"],
     }
-    periods = {disk.name: "".join("|w"[each.offset != MARK_AT] for each in disk.writes_of(node)) for disk in LISTED}
-    _, held, free = zip(*(each.split("|") for each in periods.values()), strict=True)
-    assert not any(held) and all(free), periods
+    assert len(logs) == 2 and all(re.fullmatch(r"w+\|\|w+", log) for log in logs), logs
+
+
+def test_the_search_admits_what_has_a_uuid_of_the_system_and_writes_to_nothing_else(request):
+    """One array has a group with the name of the system's, and one has left that group."""
+    hook = f"""#!/bin/sh -e
+[ "$1" != prereqs ] || {{ echo udev; exit; }}
+. /usr/share/initramfs-tools/hook-functions
+copy_exec /usr/sbin/make-bcache; copy_exec /lib/udev/bcache-register; manual_add_modules bcache
+cp /lib/udev/rules.d/69-bcache.rules "$DESTDIR/lib/udev/rules.d"; mke2fs -q -U {ROOT} "$DESTDIR/filesystem" 256k
+"""
+    stacks = """
+mirror /dev/md0 --name twin $(disk 0); lvm vgcreate -q own /dev/md0; lvm lvcreate -qy -an -Zn -n root -L 4m own
+mdadm -q --stop /dev/md0
+mirror /dev/md1 --name left $(disk 1); mirror /dev/md2 --name grown $(disk 2); mirror /dev/md3 --name bare $(disk 3)
+lvm vgcreate -q own /dev/md1 /dev/md2; lvm lvcreate -qy -an -Zn -n root -L 4m own /dev/md2
+lvm lvcreate -qy -an -Zn -n data -L 4m own /dev/md2; lvm vgsplit -q own left /dev/md1
+lvm vgcreate -q plain $(disk 4)
+for name in other copy renamed; do lvm lvcreate -qy -Zn -Wn -n $name -L 4m plain; done
+for each in /dev/md3 /dev/mapper/plain-copy; do dd if=/filesystem of=$each conv=fsync status=none; done
+lvm vgchange -q -an plain
+make-bcache -B $(disk 5) -C $(disk 6) -b 16k > /dev/null; make-bcache -B $(disk 7) > /dev/null
+{
+    echo group $(lvm vgs --noheadings -o vg_uuid own); echo volume $(lvm lvs --noheadings -o lv_uuid plain/renamed)
+    echo bcache $(blkid -p -o value -s UUID $(disk 5))
+} >> /etc/enforcer-system
+mdadm -q --stop /dev/md1 /dev/md2 /dev/md3
+export SHARED="$(disk 0) $(disk 1) $(disk 4) $(disk 7)"
+"""
+    steps = """
+report "at first"
+for round in 1 2; do sleep 3; /scripts/local-block/enforcer-hold /dev/late; udevadm settle; done
+report "overdue"; echo "lab: caches:" $(ls -d /sys/fs/bcache/*-* | wc -l)
+"""
+    files = {real_initramfs.LAST_LIST: f"lv own/root\nroot {ROOT}\n", "/usr/share/initramfs-tools/hooks/lab": hook}
+    started, logs = boot(request, 8, stacks, steps, files)
+    assert started == {
+        "at first": ["bcache0"],
+        "overdue": ["bare", "bcache0", "grown", "own-root", "plain-copy", "plain-renamed"],
+        "caches": ["1"],
+    }
+    assert len(logs) == 4 and all(log.endswith("|") for log in logs), logs
