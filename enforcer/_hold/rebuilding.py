@@ -1,112 +1,143 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Rebuilds each initramfs whose list is not the wanted one, with the tool that has made it."""
+"""Rebuilds images with the hold, or without it. A new image replaces the old one only after it has been read back.
+
+So the tools write to a file of our choice. Neither dpkg's trigger nor update-initramfs would do: up to version 106,
+dracut writes over its image in place, and deletes it if /boot is full. update-initramfs may be either tool's, and
+succeeds also when it has done nothing.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import fcntl
+import glob
 import os
 import shlex
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import NamedTuple
 
-from enforcer._hold import boot_files, initramfs, stages
-from enforcer._hold.initramfs import BadImage
-from enforcer._hold.listing import Listing
+from enforcer._hold import boot_files, images
+from enforcer._hold.images import Contents, Image, Standard, Use
+from enforcer.linux.distribution import text_of
 from enforcer.model.errors import EnforcerError
 
 Runner = Callable[[Sequence[str]], int]
-_KDUMP = {
-    "var/lib/kdump": "rm /var/lib/kdump/initrd.img-* && kdump-config unload && kdump-config load",
-    "etc/kdump.conf": "kdumpctl rebuild && kdumpctl reload",
-}
+LOCK = "run/enforcer-rebuild.lock"
+_HOOKS = "etc/initramfs/post-update.d"  # of the boot loaders (Debian Linux Kernel Handbook, "Initramfs hooks")
+_CRASH_KERNEL = "sys/kernel/kexec_crash_loaded"
 
 
-class Rebuild(NamedTuple):
-    """An image that must be made anew."""
+def run_tool(command: Sequence[str]) -> int:
+    """Return the exit code. Raises OSError."""
+    path = f"{os.environ.get('PATH') or os.defpath}:/usr/sbin:/sbin"  # su(1) keeps a user's $PATH
+    # Debian's dracut would give the boot loader's hooks the new file before it has its name.
+    variables = {**os.environ, "PATH": path, "NO_POST_UPDATE_HOOKS": "1"}
+    return subprocess.call(command, stdin=subprocess.DEVNULL, stdout=2, env=variables)
 
-    root: Path
-    path: Path
-    kernel: str
-    by_dracut: bool
-    is_readable: bool
 
-    def command(self, into: Path) -> list[str]:
-        """Only dracut writes ``into`` a file of our choice."""
-        tool = ["dracut", "--force", str(into)] if self.by_dracut else ["update-initramfs", "-u", "-k"]
-        return [*tool, self.kernel]
+@dataclass(slots=True)
+class Result:
+    """``failures`` has a sentence for each step that went wrong."""
 
-    def run(self, runner: Runner, say: Callable[[str], None]) -> None:
-        """Raises EnforcerError, OSError."""
-        # Up to version 106, dracut writes over its file in place, and deletes it if /boot is full.
-        image = self.path.resolve()
-        new = image.with_name(f".{image.name}.new")
-        command = self.command(new)
-        say(f"running: {shlex.join(command)}")
+    rebuilt: list[str] = field(default_factory=list)
+    failures: list[str] = field(default_factory=list)
+
+
+class Rebuilder:
+    """``say`` gets the progress."""
+
+    def __init__(self, root: Path, runner: Runner, say: Callable[[str], None]) -> None:
+        self.root, self._runner, self._say = root, runner, say
+        self._standard = Standard(root)
+
+    def needed(self, *, with_hold: bool) -> Iterator[tuple[Image, Contents]]:
+        """Yield the images that are not as wanted. Each is read when its turn comes. Raises OSError."""
+        for image in images.find(self.root):
+            contents = images.read(image)
+            if self._standard.flaw(contents) if with_hold else contents.has_hold:
+                yield image, contents
+
+    def rebuild(self, *, with_hold: bool, asked: bool) -> Result:
+        """Rebuild each image that needs it. Unless ``asked``, leave out those with an obstacle. Raises nothing."""
+        result = Result()
+        with _noted(result, "an image may not be rebuilt"), self._turn():
+            for image, contents in self.needed(with_hold=with_hold):
+                may = asked or not self._standard.obstacle(image, contents, with_hold=with_hold)
+                if may and self._standard.command(image, contents, Path()):
+                    with _noted(result, f"{image.path} is not rebuilt"):
+                        self._replace(image, contents, with_hold=with_hold)
+                        result.rebuilt.append(str(image.path))
+                        with _noted(result, f"{image.path} is rebuilt, but the old one may still be used"):
+                            self._announce(image)
+        return result
+
+    @contextlib.contextmanager
+    def _turn(self) -> Iterator[None]:
+        """Wait for another rebuild. It may leave nothing to do."""
+        lock = os.open(self.root / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
-            new.unlink(missing_ok=True)  # that of a run that was killed takes room
-            if code := runner(command):
-                said = f"{command[0]} has failed with exit code {code}, so {self.path} is as it was"
-                raise EnforcerError(said, hint="fix that, and run this again")
-            if self.by_dracut:
-                boot_files.replace(new, image, self.root)
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                self._say("waiting for another rebuild of the initramfs")
+                fcntl.flock(lock, fcntl.LOCK_EX)
+            yield
+        finally:
+            os.close(lock)
+
+    def _replace(self, image: Image, contents: Contents, *, with_hold: bool) -> None:
+        old = image.path.resolve()
+        for left in old.parent.glob(f".{glob.escape(old.name)}*.new"):  # of a run that was killed
+            left.unlink()
+        new = old.with_name(f".{old.name}.{os.getpid()}.new")  # the tool of such a run may still write
+        try:
+            self._run(self._standard.command(image, contents, new))
+            made = images.read(image._replace(path=new))
+            if made.trouble:
+                raise EnforcerError(f"the new one cannot be read: {made.trouble}")
+            if made.has_hold is not with_hold or self._standard.has_hold(made) is not with_hold:
+                raise EnforcerError(f"the new one {'lacks' if with_hold else 'still has'} the hold")
+            boot_files.replace(new, old, self.root)
         finally:
             with contextlib.suppress(OSError):
                 new.unlink()
 
+    def _announce(self, image: Image) -> None:
+        """Update the copies of an image: that of the boot loader, or that in the memory of the crash kernel."""
+        if image.use is Use.BOOT and (self.root / _HOOKS).is_dir():
+            self._run(["run-parts", f"--arg={image.kernel}", f"--arg={image.path}", str(self.root / _HOOKS)])
+        elif image.use is Use.KDUMP and text_of(self.root / _CRASH_KERNEL).strip() == "1":
+            self._run(["kdumpctl" if image.path.name.endswith("kdump.img") else "kdump-config", "reload"])
 
-def run_tool(command: Sequence[str]) -> int:
-    """Return the exit code. Raises EnforcerError, OSError."""
-    path = f"{os.environ.get('PATH') or os.defpath}:/usr/sbin:/sbin"  # su(1) keeps a user's $PATH
+    def _run(self, command: Sequence[str]) -> None:
+        self._say(f"running: {shlex.join(command)}")
+        if code := self._runner(command):
+            raise EnforcerError(f"{command[0]} has failed with exit code {code}")
+
+
+@contextlib.contextmanager
+def _noted(result: Result, what: str) -> Iterator[None]:
+    """Turn an error into a failure of the result, so that the other images get their turn."""
     try:
-        return subprocess.call(command, stdin=subprocess.DEVNULL, stdout=2, env={**os.environ, "PATH": path})
-    except FileNotFoundError:
-        raise EnforcerError(f"{command[0]} is not installed", hint="rebuild the initramfs with your own tool") from None
-
-
-def needed(root: Path, wanted: Listing | None) -> Iterator[Rebuild]:
-    """Yield one for each image that has another list, or cannot be read. Raises OSError."""
-    for path, kernel in initramfs.find(root):
-        try:
-            stage = stages.of_image(path, "")
-        except BadImage:
-            yield Rebuild(root, path, kernel, not (root / "usr/sbin/mkinitramfs").exists(), is_readable=False)
-        else:
-            if stage.hold != wanted:
-                yield Rebuild(root, path, kernel, stage.dracut is not None, is_readable=True)
-
-
-def kdump_notes(root: Path) -> list[str]:
-    """Name the further images that a rebuild has not reached."""
-    commands = (command for sign, command in _KDUMP.items() if (root / sign).exists())
-    return [f"kdump has an initramfs of its own; rebuild it too: {command}" for command in commands]
-
-
-def remove_hold(root: Path, say: Callable[[str], None], runner: Runner = run_tool, *, was_on: bool) -> None:
-    """Take the hold out of each image that is known to have it, once it is switched off. Raises nothing.
-
-    A failure must not stop the removal of the package: such an image still boots, and udev then starts the stacks.
-    """
-    try:
-        left = list(needed(root, None))
-        held = [each for each in left if each.is_readable]
-        for each in held:
-            try:
-                each.run(runner, say)
-            except (EnforcerError, OSError) as error:
-                say(str(error))
-        if held:
-            left = list(needed(root, None))  # update-initramfs also succeeds if it is set to do nothing
+        yield
+    except EnforcerError as error:
+        result.failures.append(f"{what}: {error}")
     except OSError as error:
-        if was_on:
-            say(f"the initramfs may still have the hold, so rebuild it: {error}")
-        return
-    for each in left:
-        if each.is_readable:
-            by_hand = shlex.join(each.command(each.path))
-            say(f"{each.path} boots, but keeps the hold; if /boot has room, run: {by_hand}")
-        elif was_on:
-            say(f"{each.path} cannot be read; if it has the hold, rebuild it with your own tool")
-    for note in kdump_notes(root) if held else ():
-        say(note)
+        result.failures.append(f"{what}: {error.filename}: {error.strerror}")
+
+
+def left_with_hold(root: Path, *, was_on: bool) -> list[str]:
+    """Name the images that may keep the hold although it is off. Raises OSError.
+
+    Such an image still boots, and the real root then starts the stacks.
+    """
+    found = []
+    for image in images.find(root):
+        contents = images.read(image)
+        if contents.has_hold:
+            found.append(f"{image.path} boots, but keeps the hold until you rebuild it")
+        elif contents.trouble and was_on:
+            found.append(f"{image.path} cannot be read; if it has the hold, rebuild it with your own tool")
+    return found

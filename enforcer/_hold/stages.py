@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import contextlib
 import re
-import tempfile
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from enforcer._hold import initramfs, listing, md_settings
-from enforcer._hold.listing import Listing
+from enforcer._hold import md_settings
 from enforcer._hold.md_settings import digits
 from enforcer._hold.members import Kind, Member, Metadata
 from enforcer.linux.distribution import text_of
@@ -31,10 +29,15 @@ _RULE_PLACES = ("lib/udev/rules.d", "usr/lib/udev/rules.d", "run/udev/rules.d", 
 _MD_SCAN = "scripts/local-block/mdadm"
 _DRACUT = ("lib/dracut-lib.sh", "usr/lib/dracut-lib.sh")
 _FILE = r"\w[\w.+-]*"
-_WANTED = re.compile(
-    rf"(etc|lib|usr/lib)/udev/rules\.d/6{_FILE}|etc/(mdadm/)?mdadm\.conf(\.d/{_FILE})?|etc/cmdline\.d/{_FILE}"
-    rf"|etc/lvm/(lvm[\w.+-]*\.conf|devices/system\.devices)|{'|'.join((listing.LIST, _MD_SCAN, *_DRACUT))}"
+_MULTIPATH = r"\d\d-multipath\.rules"
+_SCRIPTS = ("scripts/*/*", "lib/dracut/hooks/*/*", "usr/lib/dracut/hooks/*/*", "var/lib/dracut/hooks/*/*")
+#: The paths that ``of_root`` reads in an initramfs.
+FILES = (
+    rf"(etc|lib|usr/lib)/udev/rules\.d/(6{_FILE}|{_MULTIPATH})|etc/(mdadm/)?mdadm\.conf(\.d/{_FILE})?"
+    rf"|etc/cmdline\.d/{_FILE}|etc/lvm/(lvm[\w.+-]*\.conf|devices/system\.devices)|{'|'.join(_DRACUT)}"
+    rf"|{'|'.join(_SCRIPTS).replace('*', _FILE)}"
 )
+_ACTIVATION = re.compile(r"^[^#\n]*\bvgchange\b[^#\n;&|]*?\s(?:-\w*?a|--activate)[\s=]*(a?)[els]?y\b", re.MULTILINE)
 _NO = (0, "n", "no", "off", "false")
 
 
@@ -43,12 +46,13 @@ class Stage:
     """``name``: the path of an initramfs, or "" for the real root."""
 
     name: str
-    hold: Listing | None
     kinds: frozenset[Kind]  # that it has the means to start
     md: md_settings.MdSettings
     lvm: Mapping[str, Value]
     lvm_devices: str | None  # the text of LVM's devices file
     dracut: tuple[str, ...] | None  # the switches that are built into an image of dracut
+    has_multipath: bool
+    activations: frozenset[str]  # of the scripts in an image that run vgchange: "ay", or "aay" as zfs-initramfs's
 
     def starts_array(self, member: Member, switches: Sequence[str]) -> bool:
         """Judge a member of md or bcache, without regard to the hold."""
@@ -70,14 +74,18 @@ class Stage:
             listed = self.lvm.get(f"activation/{setting}")
             return listed is None or not (names | tags | ({"@*"} if tags else set())).isdisjoint(listed)
 
-        if Kind.LVM not in self.kinds or not passes("volume_list"):
+        if not passes("volume_list"):
+            return False
+        is_automatic = "NOAUTOACTIVATE" not in flags and passes("auto_activation_volume_list")
+        if "ACTIVATION_SKIP" not in flags and ("ay" in self.activations or (self.activations and is_automatic)):
+            return True
+        if Kind.LVM not in self.kinds:
             return False
         if self.dracut is not None:
             groups = self._values(switches, "rd.lvm.vg")
             is_auto = self._is_auto(switches, "lvm") and not (groups or self._values(switches, "rd.lvm.lv"))
             return is_named or ((group in groups or is_auto) and "ACTIVATION_SKIP" not in flags)
-        is_off = flags & {"ACTIVATION_SKIP", "NOAUTOACTIVATE"} or self._is_off("global/event_activation")
-        return not is_off and passes("auto_activation_volume_list")
+        return is_automatic and "ACTIVATION_SKIP" not in flags and not self._is_off("global/event_activation")
 
     def sees(self, member: Member, paths: Collection[str]) -> bool:
         """Tell whether LVM uses a physical volume. Whether it reads a devices file by default, depends on its build."""
@@ -86,12 +94,6 @@ class Stage:
             if is_listed or "devices/use_devicesfile" in self.lvm:
                 return is_listed
         return all(_accepts(self.lvm.get(f"devices/{name}", ()), paths) for name in ("filter", "global_filter"))
-
-    @property
-    def lvm_passes_hold(self) -> bool:
-        """dracut limits LVM to the disks that udev has shown to it, unless the site has a filter of its own."""
-        has_filter = any(f"devices/{name}" in self.lvm for name in ("filter", "global_filter"))
-        return self.dracut is not None and has_filter
 
     def _is_off(self, setting: str) -> bool:
         value = (self.lvm.get(setting) or (1,))[0]
@@ -129,24 +131,17 @@ def of_root(root: Path, host: str, name: str = "") -> Stage:
     lvm: Mapping[str, Value] = {}
     with contextlib.suppress(UnclearSettings):
         lvm = lvm_settings.read(root / "etc/lvm", host)
-    devices, hold = root / "etc/lvm/devices/system.devices", root / listing.LIST
+    devices, kinds = root / "etc/lvm/devices/system.devices", kinds_of(root)
+    has_lvm = Kind.LVM in kinds or (root / "etc/lvm/lvm.conf").exists()
+    scripts = (text_of(file) for place in _SCRIPTS if name and has_lvm for file in root.glob(place))
     built_in = (word for file in sorted(root.glob("etc/cmdline.d/*.conf")) for word in text_of(file).split())
     return Stage(
         name,
-        listing.parse(text_of(hold)) if hold.exists() else None,
-        kinds_of(root),
+        kinds,
         md_settings.parse("\n".join(map(text_of, md_files))),
         lvm,
         text_of(devices) if devices.exists() else None,
         tuple(built_in) if name and any((root / each).exists() for each in _DRACUT) else None,
+        any(re.fullmatch(_MULTIPATH, file.name) for place in _RULE_PLACES for file in root.glob(f"{place}/*")),
+        frozenset(f"a{auto}y" for text in scripts for auto in _ACTIVATION.findall(text.replace("\\\n", " "))),
     )
-
-
-def of_image(image: Path, host: str, scratch: Path | None = None) -> Stage:
-    """Read the copies of the settings in an initramfs. Raises BadImage, OSError."""
-    with tempfile.TemporaryDirectory(dir=scratch) as place:
-        for path, data in initramfs.read(image, _WANTED).items():
-            file = Path(place, path)
-            file.parent.mkdir(parents=True, exist_ok=True)
-            file.write_bytes(data)
-        return of_root(Path(place), host, str(image))

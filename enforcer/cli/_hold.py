@@ -1,34 +1,53 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer setup --hold`` and ``--no-hold``: say what changes, ask, switch the hold, and rebuild each initramfs."""
+"""The hold in the commands: ``enforcer setup --hold`` and ``--no-hold``, and the last step of set-up and reload."""
 
 from __future__ import annotations
 
-import contextlib
 import os
 import sys
 from argparse import Namespace
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from enforcer import settings
 from enforcer._control_client import Client
-from enforcer._hold import initramfs, listing, rebuilding, switch
-from enforcer._hold.exposure import CODE
-from enforcer._hold.listing import COMMAND, LIST, SCRIPT, Listing
-from enforcer._hold.rebuilding import Runner, run_tool
-from enforcer.audit.loose import mappings, text, texts
+from enforcer._hold import images, rebuilding, switch
+from enforcer._hold.listing import COMMAND, SCRIPT
+from enforcer._hold.rebuilding import Rebuilder, run_tool
+from enforcer.audit.loose import texts
 from enforcer.cli import _recorded
 from enforcer.cli.output import Output
-from enforcer.health import answers
-from enforcer.linux.distribution import text_of
+from enforcer.install import safe_boot
 from enforcer.model.errors import EnforcerError, Exit, PermissionRefused, UsageError
 from enforcer.model.escape import for_terminal
-from enforcer.model.findings import Finding, ranked, some
 from enforcer.model.plural import counted
 
 _OTHER_OPTIONS = ("root", "prefix", "boot_option", "pair", "kubernetes", "etcd", "audit", "fstab", "dir")
-_WAIT_S = 300.0  # the daemon reads every guarded disk, and each initramfs
+
+
+def _say(text: str) -> None:
+    print(f"enforcer: {for_terminal(text, 4096)}", file=sys.stderr, flush=True)
+
+
+def rebuilder(root: Path) -> Rebuilder:
+    """Make one that runs the real tools. They and it print to standard error, so JSON stays clean."""
+    return Rebuilder(root, run_tool, _say)
+
+
+def secure(socket: Path | str, root: Path = Path("/")) -> safe_boot.Outcome:
+    """Rebuild the images that need it, unasked. Raises nothing."""
+    return safe_boot.secure(socket, rebuilder(root), settings.for_repair().findings.accept, asked=False)
+
+
+def as_steps(outcome: safe_boot.Outcome) -> list[tuple[str, str]]:
+    """Describe an outcome as set-up does its other steps."""
+    return [*(("rebuilt", path) for path in outcome.rebuilt), *(("note", each) for each in outcome.warnings)]
+
+
+def warn(outcome: safe_boot.Outcome) -> None:
+    for warning in outcome.warnings:
+        _say(f"warning: {warning}")
 
 
 @dataclass(slots=True)
@@ -40,19 +59,19 @@ class _Done:
     changed: bool = False
     stacks: Sequence[str] = ()
     disks: Sequence[str] = ()
-    rebuilt: list[str] = field(default_factory=list)
+    rebuilt: Sequence[str] = ()
     left: list[dict[str, str]] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
 
-def run(options: Namespace, output: Output, root: Path = Path("/"), runner: Runner = run_tool) -> int:
-    """Exit.FAILURE if a line is in the way, or a stack can still start. Raises EnforcerError."""
-    wanted = "--hold" if options.hold else "--no-hold"
+def run(options: Namespace, output: Output) -> int:
+    """Exit.FAILURE if a rebuild has failed, or a finding about the next boot is left. Raises EnforcerError."""
+    wanted, tools = "--hold" if options.hold else "--no-hold", rebuilder(Path("/"))
     if other := next((name for name in _OTHER_OPTIONS if getattr(options, name, None)), ""):
         raise UsageError(f"{wanted} cannot be used with --{other.replace('_', '-')}", hint="run them one by one")
-    if root == Path("/") and os.geteuid():
+    if tools.root == Path("/") and os.geteuid():
         raise PermissionRefused("only root may change the boot", hint=f"sudo enforcer setup {wanted}")
-    command = _Command(options, Output(sys.stderr) if options.json else output, root, runner)
+    command = _Command(options, Output(sys.stderr) if options.json else output, tools)
     try:
         command.turn_on() if options.hold else command.turn_off()
     except OSError as error:
@@ -70,9 +89,8 @@ def run(options: Namespace, output: Output, root: Path = Path("/"), runner: Runn
 class _Command:
     """Methods raise EnforcerError, OSError."""
 
-    def __init__(self, options: Namespace, shown: Output, root: Path, runner: Runner) -> None:
-        self._options, self._shown, self._root, self._runner = options, shown, root, runner
-        self._client = Client(options.socket, timeout=_WAIT_S)
+    def __init__(self, options: Namespace, shown: Output, tools: Rebuilder) -> None:
+        self._socket, self._shown, self._tools, self._root = options.socket, shown, tools, tools.root
         self.done = _Done(options.hold, options.dry_run)
 
     def say(self, *lines: str) -> None:
@@ -83,86 +101,47 @@ class _Command:
         if not (self._root / SCRIPT).exists():
             hint = "install the package, or keep the stacks from starting in mdadm.conf and lvm.conf (docs/boot.md)"
             raise EnforcerError(f"this installation lacks /{SCRIPT}", hint=hint)
-        plan, done = self._client.ask("hold"), self.done
+        client, done = Client(self._socket, timeout=safe_boot.WAIT_S), self.done
+        done.changed = not switch.is_on(self._root)
+        plan = client.ask("hold")
         done.stacks, done.disks = texts(plan, "stacks"), texts(plan, "disks")
         self.say(f"The hold covers {counted(len(done.disks), 'enforced disk')} that this node sees now.")
         if done.stacks:
-            self.say("These will no longer start by themselves:", *(f"  {each}" for each in done.stacks))
-            self.say("Start them by hand, by your cluster manager, or by a line of fstab with x-enforcer.")
-        if self._is_refused(plan):
-            return
+            self.say("udev and the initramfs do not start these:", *(f"  {each}" for each in done.stacks))
         if done.dry_run:
-            done.changed = not switch.is_on(self._root) or any(rebuilding.needed(self._root, self._listing()))
+            done.changed = done.changed or any(self._tools.needed(with_hold=True))
             return
-        self._ask("Switch the hold on, and rebuild the initramfs?")
-        before = self._listing()
-        if self._is_refused(self._client.ask("hold", {"turn_on": True})):
-            return
-        done.changed = before is None
+        switch.accept(self._root)
+        client.ask("hold", {"turn_on": True})
         if done.changed:
-            self._record("--hold", "on")
-        self._rebuild(self._listing())
-        if not initramfs.find(self._root):
+            _record("--hold", "on")
+        outcome = safe_boot.secure(self._socket, self._tools, settings.for_repair().findings.accept, asked=True)
+        self._take(outcome.rebuilt, outcome.failures, COMMAND)
+        done.left += ({"message": each.message, "remedy": each.remedy} for each in outcome.findings)
+        if not images.find(self._root):
             done.notes.append("no initramfs was found in /boot; if this node boots with one, rebuild it yourself")
-        found = (each for each in _findings(self._client.ask("hold")) if not each.accepted)
-        done.left += ({"message": each.message, "remedy": each.remedy} for each in found)
         self.say("The hold is on.")
 
     def turn_off(self) -> None:
-        done = self.done
-        done.changed = switch.is_on(self._root) or any(rebuilding.needed(self._root, None))
+        root, done = self._root, self.done
+        done.changed = switch.is_on(root) or not switch.is_declined(root) or any(self._tools.needed(with_hold=False))
         if not done.changed:
             self.say("The hold is off already.")
             return
         self.say("Without the hold, a boot starts every stack that this node sees, also those that other nodes use.")
         if not done.dry_run:
-            self._ask("Switch the hold off, and rebuild the initramfs?")
-            switch.turn_off(self._root)
-            self._record("--no-hold", "off")
-            self._rebuild(None)
-            self.say("The hold is off.")
+            switch.decline(root)  # first, or the daemon would switch it on again
+            was_on = switch.turn_off(root)
+            _record("--no-hold", "off")
+            result = self._tools.rebuild(with_hold=False, asked=True)
+            self._take(result.rebuilt, result.failures, "enforcer setup --no-hold")
+            done.notes += rebuilding.left_with_hold(root, was_on=was_on)
+            self.say(f"The hold is off, and stays off until you run: {COMMAND}")
 
-    def _record(self, option: str, state: str) -> None:
-        _recorded.note(settings.for_repair(), f"enforcer setup {option}", f"the hold was switched {state}")
-
-    def _is_refused(self, plan: Mapping[str, object]) -> bool:
-        for each in mappings(plan, "obstacles"):
-            self.done.left.append({key: text(each, key, 2048) for key in ("message", "remedy")})
-        if self.done.left:
-            self.say("Nothing was changed, because the next boot would then go wrong:")
-        return bool(self.done.left)
-
-    def _ask(self, question: str) -> None:
-        if self._options.yes:
-            return
-        if not (sys.stdin and sys.stdin.isatty()):
-            raise UsageError("nothing was changed, because there is no terminal to ask on", hint="add --yes")
-        self._shown.prompt(f"{question} [yes/no] ")
-        if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-            raise EnforcerError("nothing was changed")
-
-    def _listing(self) -> Listing | None:
-        return listing.parse(text_of(self._root / LIST)) if switch.is_on(self._root) else None
-
-    def _rebuild(self, wanted: Listing | None) -> None:
-        for each in rebuilding.needed(self._root, wanted):
-            each.run(self._runner, self.say)
-            self.done.rebuilt.append(str(each.path))
-            self.done.changed = True
-        if self.done.rebuilt:
-            self.done.notes += rebuilding.kdump_notes(self._root)
+    def _take(self, rebuilt: Sequence[str], failures: Sequence[str], again: str) -> None:
+        self.done.rebuilt, self.done.changed = rebuilt, self.done.changed or bool(rebuilt)
+        self.done.left += ({"message": each, "remedy": f"fix that, then: {again}"} for each in failures)
 
 
-def _findings(answer: Mapping[str, object]) -> list[Finding]:
-    return ranked(answers.findings(answer), settings.for_repair().findings.accept)
-
-
-def offer(socket: Path | str, *, in_audit: bool = False) -> list[str]:
-    """Return a note if the next boot could start a stack. ``in_audit`` counts the disks that are not enforced yet."""
-    with contextlib.suppress(EnforcerError):  # a lone node, or an older daemon
-        found = _findings(Client(socket, timeout=_WAIT_S).ask("hold", {"with_audit": in_audit}))
-        if stacks := [each.subject for each in found if each.code == CODE and not each.accepted]:
-            remedy = next(each.remedy for each in found if each.code == CODE and not each.accepted)
-            when = "once their disks are enforced" if in_audit and remedy == COMMAND else "to prevent that"
-            return [f"the next boot may start the stacks {some(stacks)} while another node uses them; {when}: {remedy}"]
-    return []
+def _record(option: str, state: str) -> None:
+    _recorded.note(settings.for_repair(), f"enforcer setup {option}", f"the hold was switched {state}")

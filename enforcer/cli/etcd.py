@@ -104,6 +104,7 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
     report.tell("checked", f"etcd has a quorum, and this node may write the keys of {cluster}")
     for path in plan.kept:
         report.tell("kept", path)
+    rebuilt: Sequence[str] = ()
     if options.dry_run:
         _show(plan, report)
     else:
@@ -114,12 +115,15 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
             raise EnforcerError(f"this node is set up, but the gate has a hole: {some(holes)}", hint=hint)
         report.tell("checked", "the self-test finds no hole in the gate")
         _tell_uses(client, report)
-        for note in _hold.offer(options.socket, in_audit=True):
-            report.tell("note", note)
+        outcome = _hold.secure(options.socket, node.root)
+        rebuilt = outcome.rebuilt
+        for step in _hold.as_steps(outcome):
+            report.tell(*step)
     if options.json:
-        output.json({"schema": 1, "changed": plan.changes, "dry_run": options.dry_run, "done": report.done})
+        changed = plan.changes or bool(rebuilt)
+        output.json({"schema": 1, "changed": changed, "dry_run": options.dry_run, "done": report.done})
     else:
-        output.line(for_terminal(_outcome(plan, dry_run=options.dry_run), 1024))
+        output.line(for_terminal(_outcome(plan, rebuilt, dry_run=options.dry_run), 1024))
     return Exit.OK
 
 
@@ -299,11 +303,11 @@ def _without_lease(who: Mapping[str, object]) -> list[str]:
     return [text(each, "name") for each in used if text(each, "state") not in ("unguarded", "live", "elsewhere")]
 
 
-def _outcome(plan: _Plan, *, dry_run: bool) -> str:
+def _outcome(plan: _Plan, rebuilt: Sequence[str], *, dry_run: bool) -> str:
     name = plan.chosen.node.name
     cluster = plan.chosen.store.cluster
     if not plan.changes:
-        return f"{name} is in the cluster {cluster}, and there was nothing to change."
+        return f"{name} is in the cluster {cluster}, and there was nothing {'else ' * bool(rebuilt)}to change."
     if dry_run:
         return f"{name} would {'join' if plan.members else 'create'} the cluster {cluster}. Nothing was changed."
     if plan.members is None:

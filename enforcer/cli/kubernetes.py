@@ -116,7 +116,7 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
 
     def tell(did: str, what: str, lines: tuple[str, ...] = ()) -> None:
         done.append({"did": did, "what": what})
-        for line in () if options.json else (f"{did:<7}{what}", *(f"{'':<9}{each}" for each in lines)):
+        for line in () if options.json else (f"{did:<6} {what}", *(f"{'':<9}{each}" for each in lines)):
             output.line(for_terminal(line, 4096), at_once=True)
 
     tell("read", str(file))
@@ -132,8 +132,8 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
             Services(node.runner).run(command)
             tell("ran", shlex.join(command))
         starting.wait_until_joined(client, StoreKind.KUBERNETES, JOIN_S)
-        for note in _hold.offer(options.socket, in_audit=True):
-            tell("note", note)
+        for step in _hold.as_steps(_hold.secure(options.socket, node.root)):
+            tell(*step)
     else:
         tell("note", _NO_SYSTEMD)
     if options.json:

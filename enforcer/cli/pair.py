@@ -85,10 +85,12 @@ def run(options: Namespace, output: Output, services: Services | None = None) ->
     shown.line(f"All steps are done. This node joins now, which takes {takes}.", at_once=True)
     has_joined = partial(_has_joined, Client(options.socket))
     _wait(JOIN_S + 12 * io_timeout_s, has_joined, "this node has not joined", "enforcer status")
-    for note in _hold.offer(options.socket, in_audit=True):
+    outcome = _hold.secure(options.socket)
+    for note in outcome.warnings:
         shown.line(f"Warning: {for_terminal(note, 2048)}")
     if options.json:
-        output.json({"schema": 1, "done": [{"did": _DONE[step.verb], "what": step.what} for step in steps]})
+        done = [*((_DONE[step.verb], step.what) for step in steps), *_hold.as_steps(outcome)]
+        output.json({"schema": 1, "done": [{"did": did, "what": what} for did, what in done]})
         return Exit.OK
     output.line(f"{for_terminal(now.node.name)} has joined as host id {options.host_id}.")
     output.line("Once a rule guards your LUNs, see whether they can be reserved: enforcer reservation test DEVICE")

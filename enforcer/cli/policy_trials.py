@@ -115,7 +115,7 @@ def _promote(options: Namespace, output: Output) -> int:
     warnings += _boot_check.warnings(replace(policy, rules=rules), node)
     for warning in warnings:
         choice.remark(f"warning: {warning}")
-    changed, generation = rule.mode is RuleMode.AUDIT, 0
+    changed, generation, rebuilt = rule.mode is RuleMode.AUDIT, 0, list[str]()
     try:
         if changed:
             promote(rule)
@@ -134,13 +134,13 @@ def _promote(options: Namespace, output: Output) -> int:
             said = f"Policy generation {generation} is in force here. Do the same on the other nodes."
             if text(told, "digest") != _load(None).digest:
                 said = "But enforcerd runs another policy, or only records: enforcer status"
-            for warning in _hold.offer(options.socket):
-                choice.remark(f"warning: {warning}")
-                warnings.append(warning)
+            _hold.warn(outcome := _hold.secure(options.socket))
+            rebuilt += outcome.rebuilt
+            warnings += outcome.warnings
     except NotRunning as error:
         said = f"It is not in force yet: {error}"
     if options.json:
-        done = {"changed": changed, "generation": generation, "warnings": warnings}
+        done = {"changed": changed, "generation": generation, "rebuilt": rebuilt, "warnings": warnings}
         output.json({"schema": 1, "rule": rule.id, "file": rule.file, **done})
     else:
         output.line(said)

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from argparse import Namespace
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
 from pathlib import Path
 
@@ -54,15 +54,17 @@ def run(options: Namespace, output: Output, policy: Policy) -> int:
             output.line(for_terminal(line, 2048))
     digest = parse.load(options.dir or settings.load(fencing=False).paths.policy_dirs).digest
     generation, error = (0, None) if options.dir else _reload(options.socket, digest)
-    for warning in _hold.offer(options.socket) if generation else ():
-        choice.remark(f"warning: {warning}")
-        warnings.append(warning)
+    rebuilt: Sequence[str] = ()
+    if generation:
+        _hold.warn(outcome := _hold.secure(options.socket))
+        rebuilt, warnings = outcome.rebuilt, warnings + outcome.warnings
     differing = _nodes_with_another(who, digest)
     if options.json:
         done = {key: value for key, value in asdict(plan).items() if key != "contents"}
         state = {"digest": digest, "generation": generation, "in_force": bool(generation), "differing": differing}
         ok = not (plan.skipped or error)
-        output.json({"schema": 1, "ok": ok, **done, "files": list(plan.contents), **state, "warnings": warnings})
+        changed = {"files": list(plan.contents), "rebuilt": rebuilt}
+        output.json({"schema": 1, "ok": ok, **done, **changed, **state, "warnings": warnings})
     elif options.dir:
         output.line("It is not in force before the policy is reloaded: enforcer policy reload")
     elif generation:

@@ -16,11 +16,12 @@ from pathlib import Path
 
 from enforcer import settings
 from enforcer._hold import rebuilding, switch
+from enforcer._next_boot import note
 from enforcer.cluster import _settling
 from enforcer.cluster.identity import holder, node_name
 from enforcer.cluster.machine import Machine
 from enforcer.daemon import _detaching
-from enforcer.install import _sanlock_name, generator, layout, left_reservations, ungated
+from enforcer.install import _sanlock_name, generator, layout, left_reservations, safe_boot, seal, ungated
 from enforcer.install.lock_space import LockSpaces, Uses
 from enforcer.install.node import Root
 from enforcer.install.units import NOT_REQUIRES, RESTART, has_systemd, requiring
@@ -60,9 +61,19 @@ def configure() -> None:
     restarted = restart_all() if has_systemd() else True
     if not restarted:
         _remember_boot()
+    _secure_boot(root.at("/"))
     if _OF_MAKE_INSTALL.is_dir():
         when = "now" if restarted else "once all services are restarted"
         _say(f"you can remove {_OF_MAKE_INSTALL} {when}, unless a program of yours uses it")
+
+
+def _secure_boot(root: Path) -> None:
+    """A restart has ended only when the daemon answers. A failure only warns, or dpkg would fail at each later run."""
+    chosen = settings.for_repair()
+    socket = Path(chosen.paths.run_dir, Path(CONTROL_SOCKET).name)
+    rebuilder = rebuilding.Rebuilder(root, rebuilding.run_tool, _say)
+    for warning in safe_boot.secure(socket, rebuilder, chosen.findings.accept, asked=False).warnings:
+        _say(f"warning: {for_terminal(warning, 2048)}")
 
 
 def reboot_notice() -> None:
@@ -191,6 +202,9 @@ def remove() -> None:
         _end_enforcement()
     if had_hold := switch.turn_off(Path("/")):
         _say("the hold is off: from the next boot on, udev starts every stack that this node sees")
+    Path("/", note.FILE).unlink(missing_ok=True)  # the daemon writes it when it stops
+    for sentence in seal.clear_all(Path("/")):
+        _say(for_terminal(sentence, 4096))
     _leave_kubernetes(settings.for_repair())
     with contextlib.suppress(FileNotFoundError):
         subprocess.call(
@@ -210,7 +224,16 @@ def remove() -> None:
             link.unlink()
             _say(f"{for_terminal(link.name)} is disabled, so nothing imports its pool at boot any more")
     # Last, because it takes longest. A removal that was interrupted has switched the hold off already.
-    rebuilding.remove_hold(Path("/"), _say, was_on=had_hold)
+    remove_hold(rebuilding.Rebuilder(Path("/"), rebuilding.run_tool, _say), was_on=had_hold)
+
+
+def remove_hold(rebuilder: rebuilding.Rebuilder, *, was_on: bool) -> None:
+    """Take the hold out of each image that is known to have it. No failure may stop the removal."""
+    said = rebuilder.rebuild(with_hold=False, asked=False).failures
+    with contextlib.suppress(OSError):  # the rebuild has met it too
+        said += rebuilding.left_with_hold(rebuilder.root, was_on=was_on)
+    for sentence in said:
+        _say(for_terminal(sentence, 2048))
 
 
 def left_in_fstab(lines: Sequence[generator.Line]) -> Iterator[str]:

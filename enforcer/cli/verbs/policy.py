@@ -218,7 +218,13 @@ def _which(options: Namespace, output: Output) -> int:
 
 
 def _reload(options: Namespace, output: Output) -> int:
+    from enforcer.cli import _hold
+
     data = Client(options.socket, timeout=60).ask("policy-reload")
+    outcome = _hold.secure(options.socket)
+    data = {**data, "rebuilt": outcome.rebuilt, "warnings": [*texts(data, "warnings"), *outcome.failures]}
+    if outcome.rebuilt:  # the daemon has answered before that
+        data["findings"] = [each for each in mappings(data, "findings") if each.get("subject") not in outcome.rebuilt]
     if options.json:
         output.json({"schema": 1, **data})
         return Exit.OK

@@ -29,7 +29,8 @@ Otherwise edit /etc/enforcer/enforcer.toml, write a policy, and then:
   systemctl enable --now enforcerd
 After an upgrade:
   enforcer config check && enforcer policy check &&
-  {units.RESTART}"""
+  {units.RESTART} &&
+  enforcer policy reload"""
 
 
 def run(options: Namespace, output: Output) -> int:
@@ -98,11 +99,15 @@ def _put_files(options: Namespace, output: Output) -> int:
         raise EnforcerError(f"{error.filename}: {error.strerror}", hint="fix that, and run it again") from error
     finally:
         os.umask(mask)
+    if root.live:
+        from enforcer.cli import _hold
+
+        root.done += _hold.as_steps(_hold.secure(options.socket))
     if options.json:
         output.json({"schema": 1, "done": [{"did": word, "what": what} for word, what in root.done]})
         return Exit.OK
     for word, what in root.done:
-        output.line(f"{word:<7}{for_terminal(what, 1024)}")
+        output.line(f"{word:<6} {for_terminal(what, 1024)}")
     if not options.root:
         first = start_advice(usual="")
         output.line(_WHILE_OFF.format(first) if first else _NEXT)

@@ -3,16 +3,24 @@
 
 from __future__ import annotations
 
-from lab_hold import ARRAY, CACHED, DRACUT, IMAGE, POOL, SAN, STARTERS, THIN, rule, wwn
+import pytest
+from lab_hold import ARRAY, CACHED, DRACUT, IMAGE, POOL, SAN, STARTERS, SYSTEM, THIN, rule
 
 from enforcer._hold.exposure import Exposure
-from enforcer._hold.listing import COMMAND, SCRIPT
+from enforcer._hold.listing import COMMAND, LIST, SCRIPT
+from enforcer._hold.system_stacks import IN_IMAGE
 from tools.rig.labels import Volume, lvm_id
 
 CODE = "boot-starts-stack"
 MDADM, LVM, DEVICES = "etc/mdadm/mdadm.conf", "etc/lvm/lvm.conf", "etc/lvm/devices/system.devices"
 SNAPSHOT = (Volume("origin"), Volume("old"), Volume("snapshot_0", "snapshot", ("origin", "old")))
 NO_LVM = {LVM: "activation { auto_activation_volume_list = [] }"}
+
+
+@pytest.fixture(autouse=True)
+def declined(node):
+    """A case that wants the hold switches it on."""
+    node.without_hold()
 
 
 def test_each_stack_with_metadata_is_a_finding_until_the_hold_is_on_and_in_the_initramfs(node):
@@ -26,7 +34,7 @@ def test_each_stack_with_metadata_is_a_finding_until_the_hold_is_on_and_in_the_i
     node.group(node.disk("sdf"), [Volume("plain")])
     every = {(CODE, name) for name in ("books", str(CACHED), "thin", "snap", "raid")}
     assert {*node.build().found()} == every and {each["remedy"] for each in node.findings()} == {COMMAND}
-    assert {*node.hold().found()} == every and all(IMAGE in each["message"] for each in node.findings())
+    assert node.hold().found() == [(CODE, str(node.root / IMAGE))] and "may start raid/a, snap" in node.exposed()
     assert node.build().found() == []
 
 
@@ -54,16 +62,48 @@ def test_a_stack_that_another_node_has_just_created_is_found(node):
     assert "books" in node.exposed()
 
 
-def test_an_initramfs_with_an_older_list_is_a_finding_only_if_that_lets_a_stack_start(node):
-    node.group(node.disk("sda")), node.disk("sdb")
-    for older, starts in {
-        rule("enforce", wwn("sda")): False,
-        rule("enforce", wwn("sdb")): True,
-        rule("off", "lv:vg/plain") + SAN: False,
-        rule("off", "vg:vg") + SAN: True,
+def test_an_image_without_this_versions_hold_is_a_finding_before_any_lun_has_a_stack(node):
+    node.disk("sda")
+    assert node.build().exposed() == "" and "lacks the hold" in node.hold().exposed()
+    assert node.build().exposed() == ""
+    assert "another version" in node.build({"usr/lib/enforcer/image": "# older"}).exposed()
+    (node.root / SYSTEM).unlink()
+    assert "another version" in node.build({LIST: "rules=''"}).exposed(), "as 0.6.0 has built it"
+
+
+def test_unknown_devices_of_the_system_are_a_finding_only_if_the_image_lacks_the_hold(node):
+    node.mirror(node.disk("sda"))
+    node.hold().build()
+    (node.root / SYSTEM).unlink()
+    assert node.exposed() == ""
+    assert "the devices of the system are unknown" in node.build().exposed()
+
+
+def test_an_enforced_stack_that_the_image_starts_for_the_system_is_a_finding(node):
+    node.mirror(node.disk("sda")), node.group(node.disk("sdb")), node.bcache(node.disk("sdc"))
+    node.hold()
+    for line, subjects in {
+        "lv vg/thin": ["vg"],
+        "lv vg": ["vg"],
+        "md 11111111:22223333:44445555:55555555": ["books"],
+        f"bcache {CACHED}": [str(CACHED)],
+        f"lv vg/plain\nlv other/thin\nlv v\nmd 99\nroot {ARRAY}\nlv": [],
     }.items():
-        node.policy(older).hold().build()
-        assert (IMAGE in node.policy(SAN).hold().exposed()) is starts, older
+        assert [each["subject"] for each in node.build({IN_IMAGE: line}).ask("hold")["findings"]] == subjects, line
+
+
+@pytest.mark.parametrize("in_image", [{}, DRACUT])
+def test_an_enforced_stack_that_the_kernels_command_line_names_is_a_finding(node, in_image):
+    node.mirror(node.disk("sda")), node.group(node.disk("sdb"))
+    node.hold().build({**in_image, LVM: 'devices { filter = ["a|.*|"] }'})
+    for switch, named in {
+        "rd.lvm.vg=vg": "vg/thin, vg/pool",
+        "rd.lvm.lv=vg/thin": "vg/thin",
+        f"rd.md.uuid={ARRAY}": "the md array books",
+        "rd.auto=1 rd.lvm.lv=own/root rd.lvm.lv=vg/plain rd.md.uuid=99": "",
+    }.items():
+        said = node.has({"proc/cmdline": switch}).exposed()
+        assert f"{named}, which the kernel's command line names" in said if named else said == "", switch
 
 
 def test_the_hold_does_not_count_with_a_bad_image_an_older_kernel_without_it_or_the_switch(node):
@@ -72,7 +112,7 @@ def test_the_hold_does_not_count_with_a_bad_image_an_older_kernel_without_it_or_
     node.hold().build()
     for files, said in (
         ({IMAGE: before[:-200]}, "cannot be read: it is cut short"),
-        ({"usr/lib/modules/6.1/modules.dep": "", "boot/initramfs-6.1.img": before}, "initramfs-6.1.img may start"),
+        ({"usr/lib/modules/6.1/modules.dep": "", "boot/initramfs-6.1.img": before}, "6.1.img lacks the hold"),
         ({"proc/cmdline": "enforcer.hold=off\n"}, "take enforcer.hold=off off"),
     ):
         with node.having(files):
@@ -144,11 +184,42 @@ def test_dracut_starts_what_its_switches_name_and_ignores_autoactivation(node):
         assert [name for name in ("vg/", "books") if name in said] == started, (built_in, switches)
 
 
-def test_the_hold_does_not_count_if_dracut_activates_past_it(node):
+def test_a_script_in_the_image_that_activates_volumes_is_a_finding_unless_the_settings_or_the_hold_stop_it(node):
     node.group(node.disk("sda"))
-    node.has({"proc/cmdline": "rd.auto=1"}).hold()
-    assert node.build(DRACUT).exposed() == ""
-    assert "drop rd.auto" in node.build({**DRACUT, LVM: 'devices { filter = ["a|.*|"] }'}).exposed()
+    no_events = {LVM: "global { event_activation = 0 }"}
+    of_zfs = "/sbin/lvm vgscan\n        /sbin/lvm vgchange -aay --sysinit\n"
+    for script, files, starts in (
+        (of_zfs, no_events, True),
+        (of_zfs, NO_LVM, False),
+        ("lvm vgchange --sysinit \\\n  --activate y", NO_LVM, True),
+        ("vgchange -a y", NO_LVM, True),
+        ("vgchange -ay", {LVM: 'activation { volume_list = ["own"] }'}, False),
+        ("# vgchange -ay\nvgchange -an; lvchange -ay $ROOT", no_events, False),
+    ):
+        assert bool(node.has(files).build({**files, "scripts/local-top/a": script}).exposed()) is starts, script
+    assert IMAGE in node.build({**no_events, **DRACUT, "var/lib/dracut/hooks/pre-mount/10-a.sh": of_zfs}).exposed()
+    assert node.hold().build({**no_events, "scripts/local-top/zfs": of_zfs}).exposed() == ""
+
+
+@pytest.mark.parametrize("on_partition", [False, True])
+def test_a_filter_counts_only_if_it_fits_the_names_in_the_image(node, on_partition):
+    whole = node.multipath(node.disk("sda"), node.disk("sdb", lun="sda"))
+    node.group(member := node.kpartx(whole, 1) if on_partition else whole)
+    node.udev(member, "mapper/mpatha", **node.properties[member])
+    for path in ("sda", "sdb"):
+        node.udev(path, "disk/by-id/wwn-shared", "site/shared")
+    for patterns, in_image, starts in (
+        ('"r|^/dev/mapper/mpath|"', {}, True),
+        ('"r|^/dev/mapper/mpath|"', {"usr/lib/udev/rules.d/56-multipath.rules": "#"}, False),
+        ('"r|mpath|", "r|wwn-shared|"', {}, False),
+        ('"r|mpath|", "r|/dev/site/|"', {}, True),
+        ('"r|mpath|", "r|/dev/sd[ab]|"', {}, True),
+        ('"r|mpath|", "r|/dev/sd|"', {}, False),
+        ('"a|^/dev/vda|", "r|.*|"', {}, False),
+    ):
+        files = {LVM: f"devices {{ global_filter = [{patterns}] }}"}
+        said = node.has(files).build(files | in_image).exposed()
+        assert IMAGE in said if starts else said == "", patterns
 
 
 def test_a_stack_that_starts_together_with_the_root_stays_a_finding(node):
