@@ -20,6 +20,8 @@ UNITS = (
     "enforcer-before-pacemaker.service",
     "enforcer-prepare@.service",
     "enforcer-zfs-import@.service",
+    *("enforcer-seal@.service", "enforcer-mounted@.service", "enforcer-await@.service", "enforcer-unseal.service"),
+    *("enforcer-seal-check.path", "enforcer-seal-check.service"),
 )
 # The order of kubeadm's unit. Starting it starts all of ours, so a cycle would show.
 KUBELET = f"""[Unit]
