@@ -182,6 +182,14 @@ def test_a_unit_file_that_can_wait_gets_its_stack_started_and_frees_none(node, f
     assert node.found() == [] and node.verdicts("sda") == "hold"
 
 
+def beside_pacemaker(node, monkeypatch, resources):
+    """Restart the daemon with these resources in the CIB, or with a Pacemaker that does not answer."""
+    node.set("cluster", view=ViewKind.PACEMAKER)
+    monkeypatch.setattr(assembly, "make_view", lambda *_: NoCluster())
+    monkeypatch.setattr(CibWatch, "last_heard", property(lambda _: resources, lambda *_: None), raising=False)
+    return node.start()
+
+
 @pytest.mark.parametrize(
     "resource",
     [Managed("r", (), ("vg",)), Managed("r", ("/dev/mapper/vg-thin",))],
@@ -189,11 +197,21 @@ def test_a_unit_file_that_can_wait_gets_its_stack_started_and_frees_none(node, f
 )
 def test_a_line_on_a_disk_of_pacemaker_is_noted_so_also_before_pacemaker_answers_again(node, monkeypatch, resource):
     node.group(node.disk("sda")), node.link(node.disk("sdb"), B[5:])
-    node.has({"etc/fstab": "/dev/vg/thin /srv xfs\nLABEL=b /b xfs"}).set("cluster", view=ViewKind.PACEMAKER)
-    monkeypatch.setattr(assembly, "make_view", lambda *_: NoCluster())
+    node.has({"etc/fstab": "/dev/vg/thin /srv xfs\nLABEL=b /b xfs"})
     for told in ((resource,), None):
-        monkeypatch.setattr(CibWatch, "last_heard", property(lambda _, told=told: told, lambda *_: None), raising=False)
-        assert noted(node.start()).disks == {"/dev/vg/thin": MANAGED, B: LEASED}
+        assert noted(beside_pacemaker(node, monkeypatch, told)).disks == {"/dev/vg/thin": MANAGED, B: LEASED}
+
+
+def test_a_stack_that_a_resource_uses_stays_unheld_until_a_resource_starts_it(node, monkeypatch):
+    node.group(node.disk("sda")), node.mirror(node.disk("sdb"))
+    users = Managed("a", ("/dev/vg/thin",), agent="Filesystem"), Managed("b", ("/dev/md/books",), agent="Filesystem")
+    for told in (users, None):
+        beside_pacemaker(node, monkeypatch, told)
+        assert {subject for _, subject in node.found()} == {"vg", "books"}
+        assert node.verdicts("sda", "sdb") == "hide free"
+    starters = Managed("c", (), ("vg",)), Managed("d", ("/dev/md/books",), agent="mdraid")
+    beside_pacemaker(node, monkeypatch, (*users, *starters))
+    assert node.found() == [] and node.verdicts("sda", "sdb") == "hold hold"
 
 
 @contextlib.contextmanager
