@@ -169,20 +169,20 @@ def test_a_reload_on_all_nodes_at_once_blames_no_peer_for_its_old_policy():
     assert played(story) == [[], []]
 
 
-def test_a_line_that_is_added_to_fstab_later_is_a_finding_on_all_nodes_until_it_waits():
+def test_a_new_line_of_fstab_that_cannot_wait_is_a_finding_on_all_nodes_until_it_can():
     def story(site):
         one, two = site.nodes
         fstab = two.boot.host.root / "etc/fstab"
         fstab.parent.mkdir(exist_ok=True)
         sleep(2 * READY_S)
         logging.disable()  # the judges take the warning for a false alarm
-        fstab.write_text(f"/dev/disk/by-id/{FIRST} /srv ext4 defaults\n")
+        fstab.write_text(f"/dev/disk/by-id/{FIRST} /var/lib/etcd ext4 defaults\n")
         sleep(80)
         told = [ask(one, "cluster-status"), ask(two, "status"), ask(two, "policy-reload")]
-        fstab.write_text(f"/dev/disk/by-id/{FIRST} /srv ext4 x-enforcer\n")
+        fstab.write_text(f"/dev/disk/by-id/{FIRST} /srv ext4 defaults\n")
         return [[(x["code"], x["subject"]) for x in each["findings"]] for each in (*told, ask(two, "status"))]
 
-    assert played(story) == [[("boot-fails", "/srv")]] * 3 + [[]]
+    assert played(story) == [[("boot-fails", "/var/lib/etcd")]] * 3 + [[]]
 
 
 def test_with_a_dead_holder_the_stranded_disk_comes_first_and_each_remedy_works():

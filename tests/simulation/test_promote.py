@@ -47,9 +47,9 @@ def typed(node, *words):
 
 
 def set_up(node):
-    """Give the node a disk and a mount point of its own, and the policy that it generates."""
+    """Give the node a disk and a plain line of fstab of its own, and the policy that it generates."""
     node.boot.kernel.machine.plain("vda", "254:0", serial=f"scratch-{node.name}")
-    node.boot.kernel.machine.write("etc/fstab", f"/dev/sda /srv/{node.name} ext4 noauto\n")
+    node.boot.kernel.machine.write("etc/fstab", f"/dev/sda /srv/{node.name} ext4 defaults\n")
     (node.place / "policy.d/50-san.toml").write_text(typed(node, "generate")[1])
     assert typed(node, "reload")[0] == 0
 

@@ -65,6 +65,8 @@ mode = "enforce"
 """
 _GHOSTS_S = 0.5  # between two counts
 _FILES = {
+    "usr/lib/systemd/system-generators/enforcer-fstab-generator": "",
+    "etc/udev/udev.conf": "",
     "proc/cpuinfo": "",
     "proc/diskstats": "",
     "proc/filesystems": "\text4\n\tbtrfs\nnodev\ttmpfs\n",
