@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import glob
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -13,7 +13,7 @@ from pathlib import Path
 from enforcer._next_boot import essential, note, tables
 from enforcer._next_boot.boot import Boot, is_set
 from enforcer._next_boot.links import Links
-from enforcer._next_boot.note import LEASED, MANAGED, Note
+from enforcer._next_boot.note import LEASED, LOCAL, MANAGED, Note
 from enforcer._next_boot.tables import Bond, Line
 from enforcer.model.findings import Finding, finding
 from enforcer.model.resource import Device
@@ -45,7 +45,7 @@ class EarlyUse:
 
     @property
     def remedy(self) -> str:
-        return self.by_hand or f"add the option {tables.OPTION} to {self.place}"
+        return self.by_hand or f"run enforcer setup --fstab, or add the option {tables.OPTION} to {self.place}"
 
     def finding(self) -> Finding:
         said = f"{self.fault}: the next boot may {'end in emergency mode' if self.fails_with else 'go on without it'}"
@@ -91,15 +91,25 @@ def early_uses(
     leased = {x.disk for x in boot.lines if x.disk and (device := finder.find(x.disk)) and counts(device, x)}
     if not leased:
         return []
-    first = Note(needed=essential.data_paths(kubelet=essential.has_kubelet(root))) if starts_daemon else None
-    if note.has_generator(root) and (noted := note.read(root) or first):
-        # The daemon notes these disks before a policy takes effect under which they need a lease.
-        new = {disk: LEASED for disk in leased if noted.disks.get(disk) != MANAGED}
-        needed = {**noted.needed, **{x.target: boot.place(user) for x, (user, _) in boot.needed_early.items()}}
-        noted = noted._replace(disks={**noted.disks, **new}, needed=needed, refuses=True, pacemaker=site.pacemaker)
-        boot = read_boot(root, noted, resolve)
+    if note.has_generator(root) and ((before := note.read(root)) or starts_daemon):
+        boot = read_boot(root, next_note(root, boot, site, leased, before), resolve)
     disks = {line: device for line in boot.lines if line.disk and (device := finder.find(line.disk))}
     return _of_leases(boot, site, disks, {line: device for line, device in disks.items() if counts(device, line)})
+
+
+def next_note(root: Path, boot: Boot, site: Site, leased: Collection[str], before: Note | None) -> Note:
+    """Predict the note that the daemon writes before a policy takes effect under which these disks need a lease."""
+    before = before or Note({line.disk: LOCAL for line in boot.lines if line.disk})
+    disks = {**before.disks, **{disk: LEASED for disk in leased if before.disks.get(disk) != MANAGED}}
+    needed = {**before.needed, **needed_by_files(root, boot)}
+    return before._replace(disks=disks, needed=needed, refuses=True, pacemaker=site.pacemaker)
+
+
+def needed_by_files(root: Path, boot: Boot) -> dict[str, str]:
+    """Name the paths that must not wait for a reason that files tell, each with who needs it."""
+    data = essential.data_paths(kubelet=essential.has_kubelet(root))
+    within = {line.target: who for line in boot.lines for path, who in data.items() if tables.below(line.target, path)}
+    return {**data, **within, **{line.target: boot.place(user) for line, (user, _) in boot.needed_early.items()}}
 
 
 def read_boot(root: Path, noted: Note | None, resolve: Callable[[str], str] | None = None) -> Boot:

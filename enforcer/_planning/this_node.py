@@ -40,7 +40,7 @@ class ThisNode:
     answered: bool = False  # the daemon has told all this, so nothing is from its file or left out
     _used: frozenset[ResourceId] = frozenset()
     _settings: Settings | None = None
-    starts_daemon: bool = False  # the command that asks is about to start one
+    starts_daemon: bool = False  # one will have run with the policy before the next boot
 
 
 def used_on(node: ThisNode) -> frozenset[ResourceId]:

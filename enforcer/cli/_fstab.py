@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer setup --fstab``: has the daemon note the lines that need a lease, and lists those that cannot wait."""
+"""``enforcer setup --fstab``: notes the lines that need a lease, and lists those that cannot wait."""
 
 from __future__ import annotations
 
-import contextlib
 import os
 import sys
 from argparse import Namespace
@@ -11,13 +10,14 @@ from dataclasses import replace
 
 from enforcer import settings
 from enforcer._control_client import Client
-from enforcer._next_boot import garbled, tables
-from enforcer._next_boot.check import Finder, needs_lease
+from enforcer._next_boot import garbled, note, tables
+from enforcer._next_boot.check import Counts, Finder, Site, needs_lease, next_note, read_boot
 from enforcer._planning import _boot_check, this_node
 from enforcer._planning.sharing import Sharing
 from enforcer._planning.this_node import ThisNode
 from enforcer.cli.output import Output
-from enforcer.model.errors import Exit, NotRunning, UsageError
+from enforcer.linux import atomic_file
+from enforcer.model.errors import Exit, UsageError
 from enforcer.model.escape import for_terminal
 from enforcer.model.resource import Device
 from enforcer.policy import parse
@@ -32,14 +32,20 @@ def run(options: Namespace, output: Output) -> int:
     if other := next((name for name in _OTHER_OPTIONS if getattr(options, name)), ""):
         raise UsageError(f"--fstab cannot be used with --{other.replace('_', '-')}", hint="run them one by one")
     policy = parse.load(options.dir or settings.load(fencing=False).paths.policy_dirs, named=bool(options.dir))
-    if not options.dry_run:
-        with contextlib.suppress(NotRunning):
-            Client(options.socket).ask("note-lines")
-    left, notes = _check(policy, this_node.look(options.socket))
-    lines = [f"note: {note}" for note in notes]
+    node = replace(this_node.look(options.socket), starts_daemon=True)
+
+    def is_guarded(device: Device, line: tables.Line) -> bool:
+        return needs_lease(policy, replace(_boot_check.guarding(policy, node, device), audit=False), line)
+
+    if node.status and not options.dry_run:
+        Client(options.socket).ask("note-lines")
+    elif not options.dry_run:
+        _write_note(node, is_guarded)
+    left, notes = _check(policy, node, is_guarded)
+    lines = [f"note: {each}" for each in notes]
     lines += (text for each in left for text in (f"! {each['message']}", f"  remedy: {each['remedy']}"))
     shown = Output(sys.stderr) if options.json else output
-    for line in lines if left else ("Each line on a leased disk waits by itself. Nothing was changed.", *lines):
+    for line in lines if left else ("Each line on a leased disk waits at boot, and needs no option.", *lines):
         shown.line(for_terminal(line.expandtabs(), 4096), at_once=True)
     if options.json:
         edits: dict[str, object] = {key: [] for key in _EDITS}
@@ -47,13 +53,19 @@ def run(options: Namespace, output: Output) -> int:
     return Exit.FAILURE if left else Exit.OK
 
 
-def _check(policy: Policy, node: ThisNode) -> tuple[list[dict[str, str]], list[str]]:
+def _write_note(node: ThisNode, is_guarded: Counts) -> None:
+    """Stand in for a daemon that may first run at the next boot. Raises OSError."""
+    if note.has_generator(node.root):
+        boot, finder = read_boot(node.root, None, os.path.realpath), Finder(node.root, node.devices)
+        leased = {x.disk for x in boot.lines if x.disk and (device := finder.find(x.disk)) and is_guarded(device, x)}
+        made = next_note(node.root, boot, Site(node.alone, node.pacemaker), leased, note.read(node.root))
+        (node.root / note.FILE).parent.mkdir(exist_ok=True)
+        atomic_file.write(node.root / note.FILE, made.text(), mode=0o644, durable=True)
+
+
+def _check(policy: Policy, node: ThisNode, is_guarded: Counts) -> tuple[list[dict[str, str]], list[str]]:
     """Return the lines that would not wait once their disks are enforced, and notes on others."""
     left, notes, sharing = [], [], Sharing(node)
-
-    def is_guarded(device: Device, line: tables.Line) -> bool:
-        return needs_lease(policy, replace(_boot_check.guarding(policy, node, device), audit=False), line)
-
     for use in _boot_check.uses(node, is_guarded, os.path.realpath):
         if _boot_check.guarding(policy, node, use.device).audit and sharing.luns(use.device) <= sharing.local:
             notes.append(f"{use.place} cannot wait, but its disk looks local")

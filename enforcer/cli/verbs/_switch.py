@@ -75,7 +75,7 @@ def _warnings(chosen: Settings, gate: Switch, root: Path) -> Iterator[str]:
     yield "This node's leases keep them from those disks while its session lasts."
     if armed:
         yield f"After that they can take {some(armed, 50)}, and this node will not stop its own writes there."
-    yield "systemd starts no line with x-enforcer. Mount it by hand, then start its service."
+    yield "systemd starts no line that waits for a lease. Mount it by hand, then start its service."
     yield "Pacemaker, the kubelet and udev still start disks."
     if cut := gate.cut_disks():
         yield f"This node has cut off {some(cut, 50)}. To use that, {BOOT_WITHOUT_GATE}."

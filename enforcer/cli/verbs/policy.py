@@ -11,6 +11,7 @@ import dataclasses
 import shlex
 import sys
 from argparse import Namespace
+from dataclasses import replace
 from enum import Enum, StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -73,7 +74,7 @@ def _check(options: Namespace, output: Output) -> int:
     boot: list[Finding] = []
     try:
         policy = _load([*options.places, *(options.dir or ())])
-        found, boot = _held_against_disks(policy, options.socket)
+        found, boot = _held_against_disks(policy, options.socket, is_staged=bool(options.places or options.dir))
         warnings, notes = [*lint(policy), *found.warnings], (*found.notes, *programs.notes(policy))
     except LocatedErrors as error:
         errors = error.problems
@@ -114,13 +115,13 @@ def _say_all_audit(policy: Policy, output: Output) -> None:
         output.line(f'note: {for_terminal(policy.all_audit)}: with mode = "audit" in [defaults], nothing is refused.')
 
 
-def _held_against_disks(policy: Policy, socket: Path) -> tuple[Findings, list[Finding]]:
+def _held_against_disks(policy: Policy, socket: Path, *, is_staged: bool) -> tuple[Findings, list[Finding]]:
     """Judge the rules by this node's disks and by those that others have published, and check the next boot."""
     from enforcer._planning import _boot_check, this_node
     from enforcer.policy.fits import Disks, Findings, hold_against
 
     node = this_node.look(socket)
-    boot = _boot_check.findings(policy, node)
+    boot = _boot_check.findings(policy, replace(node, starts_daemon=is_staged))
     if not any(rule.match.needs_device for rule in policy.rules):
         return Findings(), boot
     return hold_against(policy, Disks(node.devices, None if node.seen is None else frozenset(node.seen))), boot

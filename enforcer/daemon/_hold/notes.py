@@ -8,9 +8,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from enforcer._hold.survey import Survey
-from enforcer._next_boot import essential, note, tables
+from enforcer._next_boot import note
 from enforcer._next_boot.boot import Boot, is_remote
-from enforcer._next_boot.check import needs_lease
+from enforcer._next_boot.check import needed_by_files, needs_lease
 from enforcer._next_boot.layers import VOLUME, ByDevice, Layer
 from enforcer._next_boot.note import LEASED, LOCAL, MANAGED, Note
 from enforcer._next_boot.tables import Line
@@ -46,7 +46,7 @@ def make(survey: Survey, boot: Boot, held: ByDevice, facts: Facts, before: Note)
         need = _need(line, survey, held.get(line.disk, ()), facts, before)
         if need and disks.get(line.disk, LOCAL) == LOCAL:
             disks[line.disk] = need
-    needed = {**facts.services.needed, **needed_by_tables(survey, boot)}
+    needed = {**facts.services.needed, **needed_by_files(survey.root, boot)}
     refuses = any(map(can_refuse, facts.policies.judged))
     made = Note(disks, needed, facts.services.users, {}, facts.policies.digests, refuses, facts.pacemaker)
     cannot = note.obstacles(boot.lines, made, sys.prefix)
@@ -59,13 +59,6 @@ def make(survey: Survey, boot: Boot, held: ByDevice, facts: Facts, before: Note)
     }
     made = made._replace(units=units)
     return made._replace(needed={**_unlocked_early(survey, boot, made), **needed})
-
-
-def needed_by_tables(survey: Survey, boot: Boot) -> dict[str, str]:
-    """Name the paths that must not wait for a reason that files tell, each with who needs it."""
-    data = essential.data_paths(kubelet=essential.has_kubelet(survey.root))
-    within = {line.target: who for line in boot.lines for path, who in data.items() if tables.below(line.target, path)}
-    return {**data, **within, **{line.target: boot.place(user) for line, (user, _) in boot.needed_early.items()}}
 
 
 def _need(line: Line, survey: Survey, layers: Sequence[Layer], facts: Facts, before: Note) -> str:

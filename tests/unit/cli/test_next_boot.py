@@ -46,6 +46,13 @@ class Node(Site):
     def fix(self, *words):
         return enforcer("--socket", self.socket, "setup", "--fstab", *words)
 
+    def without_daemon(self, command):
+        socket, self.socket = self.socket, self.root / "no.sock"
+        try:
+            return command()
+        finally:
+            self.socket = socket
+
     def noted(self, **fields):
         """Have the note of a daemon that has found no line on a leased disk so far."""
         self.write(note.FILE, note.Note(**{"needed": essential.data_paths(kubelet=False), **fields}).text())
@@ -82,8 +89,8 @@ def node(tmp_path, monkeypatch, daemon):
 )
 def test_a_plain_line_is_a_finding_only_on_a_node_without_a_note(node, files, code):
     before = node.has(files).etc()
-    assert node.findings() == [(code, "/srv")] and node.fix().code == 1
-    assert node.noted().findings() == [] and node.fix("--yes").code == 0 and node.etc() == before
+    assert node.findings() == [(code, "/srv")] and node.fix("--dry-run").code == 0 and node.findings()
+    assert node.without_daemon(node.fix).code == 0 and node.findings() == [] and node.etc() == before
     fits(json.loads(node.fix("--json").out), "setup-fstab")
     (node.root / layout.GENERATOR[1:]).unlink()
     assert node.findings() == [(code, "/srv")]

@@ -12,7 +12,6 @@ from test_next_boot import PLAIN, node  # noqa: F401, a fixture
 
 from enforcer import settings
 from enforcer._next_boot import garbled
-from enforcer._next_boot.edit import line_of, reads_back, with_option
 from enforcer._planning import sbd_settings
 from enforcer.cli import kubernetes, node_checks
 from enforcer.install.pair.services import OPTIONS, Services
@@ -55,20 +54,15 @@ def test_a_garbled_line_is_named_and_left_as_it_is(node, table, text, odd):
         assert f"/etc/{table}:2 has" in told and code(odd) in told
 
 
-def test_an_edit_that_the_generator_would_not_see_is_not_written(node):
-    before = node.has("/dev/sdc1 /srv xfs defaults\0\n").etc()
-    assert node.fix("--yes").code == 1 and node.etc() == before
-
-
 @pytest.mark.parametrize("target", ["/my\xa0disk", "/ann\u2019s", "/exists\xa0"])
 def test_a_comment_and_a_real_mount_point_may_have_any_character(node, target):
     (node.root / "exists\xa0").mkdir()
     node.has(f"{COMMENT}/dev/sdc1 {target} btrfs subvol=a\xa0b 0 0 {COMMENT}")
-    assert node.findings() and node.fix("--yes").code == 0 and not node.findings() and not [*garbled.read(node.root)]
+    assert node.findings() and node.noted().fix("--yes").code == 0 and not node.findings() and not [*garbled.read(node.root)]
 
 
 def test_a_garbled_line_of_another_disk_is_only_a_note(node):
-    said = node.has(PLAIN + "tmpfs /a tmpfs\xa0defaults\n").fix("--yes")
+    said = node.has(PLAIN + "tmpfs /a tmpfs\xa0defaults\n").noted().fix("--yes")
     assert said.code == 0 and "U+00A0" in said.out and not node.findings()
 
 
@@ -81,16 +75,6 @@ def test_an_odd_character_in_any_gap_of_a_line_is_found(tmp_path, table, text):
         line = "".join(chance.choice([" ", " ", odd, f" {odd}", f"{odd} "]) + word for word in text.split())
         (tmp_path / "etc" / table).write_bytes(line.encode())
         assert [each.character for each in garbled.read(tmp_path)] == [odd] * (odd in line), line
-
-
-@pytest.mark.parametrize("crypttab", [False, True])
-def test_any_line_that_reads_back_keeps_its_disk_and_gains_the_option(crypttab):
-    chance = random.Random(2)
-    for _ in range(2000):
-        old = "".join(chance.choices(["/dev/a", "/b", "ro", "0", *"   \t\r\v\0#,\xa0"], k=9)).encode()
-        if reads_back(old, crypttab=crypttab):
-            before, after = (line_of(x, crypttab=crypttab) for x in (old, with_option(old, crypttab=crypttab)))
-            assert after.ours and (after.source, after.target) == (before.source, before.target), old
 
 
 @pytest.mark.parametrize(
