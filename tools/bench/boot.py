@@ -50,8 +50,9 @@ def main() -> int:
             site.sh(node, f"vgcreate group{number} {node.device(disk)}; lvcreate -y -n v -L 8m group{number}")
         node.put("/etc/enforcer/policy.d/10-site.toml", _POLICY)
         site.sh(node, f"enforcer setup --cluster lab --new --etcd {site.lab.etcd_urls[0]}")
+        site.sh(node, "enforcer setup --no-hold")
         without = _measure(site, node)
-        site.turn_hold_on(node)
+        site.sh(node, f"rm {site.initramfs}; enforcer setup --hold")  # the host builds the next image
         held = _measure(site, node)
     for tool in _TOOLS:
         print(f"{tool}: {held[tool] - without[tool]:,} bytes more, before compression")
