@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Protocol
 from xml.etree import ElementTree
 
+from enforcer._next_boot.tables import EARLY_TARGET
 from enforcer.linux.systemd import IDLE, PULLS_IN
 
 _CIB = "var/lib/pacemaker/cib/cib.xml"
@@ -70,10 +71,13 @@ class FailedServices:
         return state in ("enabled", "enabled-runtime")
 
     def _started_with(self, service: str, keys: Sequence[str]) -> Iterator[str]:
-        """Yield the idle units that a start pulls in. systemd also follows the dependencies of active ones."""
+        """Yield the idle units that a start pulls in. systemd also follows the dependencies of active ones.
+
+        The early targets are left out. Every start pulls them in, and their units would cost a thousand questions.
+        """
         found = [service]
         for unit in found:
-            found += sorted({*self._all(unit, keys)}.difference(found))
+            found += sorted(x for x in {*self._all(unit, keys)} if x not in found and not EARLY_TARGET.fullmatch(x))
         return filter(self._is_idle, found)
 
     def _is_resource(self, unit: str) -> bool:

@@ -91,3 +91,8 @@ def test_no_service_is_stopped(tmp_path, key):
     assert not FailedServices(units, tmp_path).obstacle("db.service")
     units["b.service"] = ACTIVE
     assert FailedServices(units, tmp_path).obstacle("db.service") == "that would stop b.service"
+
+
+def test_the_units_of_the_early_boot_are_not_asked_about(tmp_path):
+    units = Units({"db.service": FAILED | {"Requires": ["sysinit.target"]}, "sysinit.target": None})
+    assert not FailedServices(units, tmp_path).obstacle("db.service")
