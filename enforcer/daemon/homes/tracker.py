@@ -147,7 +147,7 @@ class Tracker:
     def _note_running(self) -> None:
         for key, devices in self.running().items():
             stack, before = self.stacks[key], self.homes.get(key)
-            home, leases = before or Home(stack.name, stack.unit), self._leases_of(stack)
+            home, leases = before or Home(stack.name, stack.unit), self._leases_of(stack, devices)
             token = max((lease.token for lease in leases), default=0)
             if leases and (not ranks.is_older_than_lease(leases) or self._is_open(devices)):
                 if token != home.token or home.rank <= OPEN:
@@ -160,8 +160,9 @@ class Tracker:
             self.change(key, _described(home, stack)._replace(boot_id=self._me.boot_id))
             self._has_run.set()
 
-    def _leases_of(self, stack: HeldStack) -> list[Lease]:
-        held = filter(None, map(self._leases.of, {whole for each in stack.resources for whole in each.wholes()}))
+    def _leases_of(self, stack: HeldStack, devices: Sequence[Device]) -> list[Lease]:
+        used = stack.resources.union(*(each.resources for each in devices))
+        held = filter(None, map(self._leases.of, {whole for each in used for whole in each.wholes()}))
         return [each.lease for each in held if each.life.live and each.lease.mode is not Mode.PR]
 
     def _is_open(self, devices: Sequence[Device]) -> bool:

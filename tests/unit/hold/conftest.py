@@ -14,6 +14,7 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "daemon"))
 
 from lab_group import StillLoop
 from lab_hold import Host, Node
+from lab_homes import Site
 
 
 @pytest.fixture
@@ -27,3 +28,11 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
 @pytest.fixture
 def host(tmp_path: Path) -> Host:
     return Host(tmp_path)
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    with asyncio.Runner(loop_factory=StillLoop) as runner:
+        made = Site(tmp_path, monkeypatch, runner)
+        yield made
+        made.close()

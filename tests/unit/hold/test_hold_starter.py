@@ -12,7 +12,7 @@ from lab_hold import ARRAY, CACHED, Host
 from enforcer._hold.listing import LIST
 from enforcer._next_boot import tables
 from enforcer._next_boot.layers import BCACHE, MD, VOLUME, Layer
-from enforcer.boot import _stack
+from enforcer.boot import _stack, layer_commands
 from enforcer.cli.output import Output
 from enforcer.model.errors import EnforcerError
 
@@ -27,7 +27,8 @@ class Boot(Host):
         super().__init__(root)
         self.write(LIST, "")
         self.now_s, self.later, self.refusals, self.volumes = 0, {}, 0, "Vwi---tz--"
-        self.done = []
+        self.done, self.state = [], "running"
+        self.holder = lambda: {}  # the daemon's answer about a volume
 
     def start(self, *layers):
         self.layers = layers or None
@@ -35,7 +36,10 @@ class Boot(Host):
         _stack.Stack(line, self, self, Output(io.StringIO()), self._tool, self.root).start()
         return self.done
 
-    def ask(self, *_):
+    def ask(self, verb, question):
+        if verb == "volume-holder":
+            assert question == {"name": "vg/thin", "uuid": "ID", "disks": ["/dev/sdc"]}
+            return self.holder()
         return {"layers": self.layers}
 
     def pause(self, _why):
@@ -49,6 +53,8 @@ class Boot(Host):
         self.now_s += 1000
 
     def _tool(self, command):
+        if command[0] == "systemctl" or "pvs" in command:
+            return 0, "  /dev/sdc\n" if "pvs" in command else f"{self.state}\n"
         if command[0] == "udevadm" or {"lvs", "--examine"} & {*command}:
             return 0, self.volumes if "lvs" in command else "MD_DEVICES=2\n"
         self.done.append((self.now_s, " ".join(command)))
@@ -58,7 +64,8 @@ class Boot(Host):
 @pytest.fixture
 def boot(tmp_path, monkeypatch):
     made = Boot(tmp_path)
-    monkeypatch.setattr(_stack, "time", SimpleNamespace(monotonic=lambda: made.now_s))
+    for module in (_stack, layer_commands):
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: made.now_s))
     return made
 
 
@@ -72,7 +79,7 @@ def test_the_layers_start_from_below_as_soon_as_all_members_are_there(boot):
 def test_an_array_starts_degraded_after_a_while_and_never_on_a_path_of_a_multipath_map(boot):
     boot.mirror(boot.multipath(boot.disk("sda")))
     boot.udev("sda", ID_FS_UUID_ENC=str(ARRAY), DM_MULTIPATH_DEVICE_PATH="1")
-    assert boot.start(MIRROR) == [(_stack.DEGRADED_S, f"{ASSEMBLE} /dev/dm-0")]
+    assert boot.start(MIRROR) == [(layer_commands.DEGRADED_S, f"{ASSEMBLE} /dev/dm-0")]
 
 
 def test_a_layer_that_runs_is_not_started_again(boot):
@@ -118,7 +125,7 @@ def test_a_standby_gives_up_at_the_refused_layer(boot):
     boot.refusals = 100
     with pytest.raises(EnforcerError, match="/srv stays down: the md array"):
         boot.start(MIRROR, THIN)
-    assert [command[:5] for _, command in boot.done] == ["mdadm"] * _stack.TRIES
+    assert [command[:5] for _, command in boot.done] == ["mdadm"] * layer_commands.TRIES
 
 
 def test_after_a_refusal_the_wait_for_the_store_does_not_count_as_one_for_the_disks(boot):
@@ -129,3 +136,35 @@ def test_after_a_refusal_the_wait_for_the_store_does_not_count_as_one_for_the_di
         (1010, "mda"),
         (1050, "lvm"),
     ]
+
+
+def test_lvm_does_not_run_while_another_node_holds_a_part_and_the_error_names_that_node(boot):
+    boot.holder = lambda: {"held": "in use on node-2", "remedy": "", "wait_s": 0}
+    with pytest.raises(EnforcerError, match="/srv stays down: the volume vg/thin is not activated: in use on node-2"):
+        boot.start(THIN)
+    assert boot.done == [] and boot.now_s == 10
+
+
+@pytest.mark.parametrize(("wait_s", "gone_s"), [(0, 10), (60, 180)])
+def test_lvm_runs_if_the_holder_goes_within_the_time_that_three_of_its_runs_would_have_waited(boot, wait_s, gone_s):
+    boot.holder = lambda: {"held": "in use on node-2", "wait_s": wait_s} if boot.now_s < gone_s else {}
+    assert [at_s for at_s, _ in boot.start(THIN)] == [gone_s]
+
+
+def test_lvm_runs_if_the_daemon_cannot_tell_the_holder_and_a_plain_volume_needs_no_question(boot):
+    def unknown():
+        raise EnforcerError("unknown verb")
+
+    boot.holder = unknown
+    assert len(boot.start(THIN)) == 1
+    boot.holder = lambda: {"held": "in use on node-2"}
+    assert len(boot.start(THIN._replace(is_plain=True))) == 2
+
+
+def test_only_a_boot_starts_the_other_volumes_of_the_pool_and_the_line_does_not_depend_on_them(boot):
+    boot.holder = lambda: {"siblings": [Layer(VOLUME, "vg/a", "A"), Layer(VOLUME, "vg/b", "B")]}
+    assert len(boot.start(THIN)) == 1
+    boot.state, boot.done, tool = "starting", [], boot._tool
+    boot._tool = lambda command: (int("-aay" in command), tool(command)[1])
+    _, (_, others) = boot.start(THIN)
+    assert " -aay " in others and others.endswith('--select lv_uuid="A" || lv_uuid="B"')
