@@ -92,7 +92,7 @@ def machine(tmp_path):
     return Machine(tmp_path)
 
 
-@pytest.fixture(params=["dash", "bash", "busybox sh"])
+@pytest.fixture(params=["dash", "bash", "busybox sh", "/usr/lib/klibc/bin/sh"])
 def image(request, machine):
     machine.shell = request.param.split()
     if not shutil.which(machine.shell[0]):
@@ -227,7 +227,7 @@ def test_a_whole_group_gets_no_more_than_the_site_permits(image):
 def test_mdadm_keeps_the_sites_lines_for_the_systems_arrays_and_may_start_no_other(image):
     own = f"ARRAY /dev/md/own\n# remark\n\tuuid={OWN.upper().replace(':', '-')} # UUID={OTHER}\n"
     image.has({"etc/mdadm.conf": f"AUTO +all\nDEVICE /dev/sd*\n{own}arr /dev/md/other\n UUID={OTHER}"})
-    image.has({"etc/mdadm.conf.d/more.conf": "ARRAY /dev/md/named name=shared\nHOMEHOST a\n"})
+    image.has({"etc/mdadm.conf.d/more.conf": "ARRAY /dev/md/named name=shared\nHOMEHOST a\nPOLICY auto=yes\n"})
     for _ in range(2):
         image.begin(f"md {OWN}\nmd {OUTER}\nname {OUTER} /dev/md127\nmd {OUTER}\n")
         assert image.read("etc/mdadm/mdadm.conf") == image.read("etc/mdadm.conf")
