@@ -32,6 +32,7 @@ class Lines:
         found = {}
         for path in sorted(paths):
             device = self._survey.finder.find(path)
+            device = None if device and device.problem and path in before else device  # a map may outlast its disks
             below = tuple(self._below(device, path)) if device else ()
             if device and (self._survey.root / f"sys/dev/block/{device.dev}").exists():  # it may just have stopped
                 found[path] = below

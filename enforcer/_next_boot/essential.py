@@ -4,18 +4,20 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from enforcer._next_boot.tables import EARLY_TARGET
 
 Before = Callable[[str], Iterable[str]]  # the units that systemd starts after a unit
 
-_OF_STORE = r"etcd|k3s|rke2|corosync|sanlock|wdmd"
+_OF_STORE = r"etcd|etcd-member|k3s|k3s-agent|rke2-server|rke2-agent|corosync|corosync-qdevice|sanlock|wdmd"
 _OF_KUBELET = r"kubelet|containerd|crio|cri-docker|docker"
 _OF_OTHERS = r"pacemaker|sbd|pcsd|dlm|lvmlockd|enforcerd?|sshd?|dbus|getty|serial-getty|console-getty|polkit|user"
 _OF_NETWORK = r"systemd|NetworkManager|networking|iscsid|open-iscsi|multipathd|dnsmasq|named|unbound|nscd|nslcd|sssd"
 _LOGINS = ("nss-lookup.target", "nss-user-lookup.target", "remote-fs.target", "getty.target")
+# A line that waits leaves the first two. The others end a boot, or let it go on after five minutes.
+_NOT_FOLLOWED = ("local-fs", "cryptsetup", "remote-fs", "multi-user", "graphical", "shutdown")
 _DATA = {
     "etcd": ("/var/lib/etcd", "/var/lib/rancher", "/etc/etcd"),
     "corosync": ("/var/lib/corosync", "/var/log/corosync", "/var/log/cluster", "/etc/corosync"),
@@ -39,29 +41,32 @@ def data_paths(*, kubelet: bool) -> dict[str, str]:
 
 
 def serves_store(unit: str, *, kubelet: bool) -> bool:
-    """Tell whether a lease store may need a service."""
-    return _is_one_of(unit, _OF_STORE) or (kubelet and _is_one_of(unit, _OF_KUBELET))
+    """Tell whether a lease store may need a service. One such as etcd-backup only has its name."""
+    return bool(re.fullmatch(rf"({_OF_STORE}{f'|{_OF_KUBELET}' * kubelet})(@.*)?\.service", unit))
 
 
 def is_essential(unit: str, before: Before, *, kubelet: bool = True) -> bool:
     """Tell whether the network, the store, the cluster manager or a login needs a service, or one that follows it."""
+    return any(
+        EARLY_TARGET.fullmatch(each)
+        or each in _LOGINS
+        or serves_store(each, kubelet=kubelet)
+        or (re.fullmatch(rf"({_OF_OTHERS}|{_OF_NETWORK})([-@].*)?\.service", each) and not _comes_last(each))
+        for each in with_followers(unit, before)
+    )
+
+
+def with_followers(unit: str, before: Before) -> Iterator[str]:
+    """Yield a unit, and all that systemd starts after it, the nearest first."""
     found, queue = {unit}, [unit]
     for each in queue:
-        if EARLY_TARGET.fullmatch(each) or each in _LOGINS or serves_store(each, kubelet=kubelet):
-            return True
-        if _is_one_of(each, f"{_OF_OTHERS}|{_OF_NETWORK}") and not _comes_last(each):
-            return True
-        if each not in ("multi-user.target", "graphical.target", "shutdown.target"):
-            new = {*before(each)} - found
-            found |= new
+        yield each
+        if each.removesuffix(".target") not in _NOT_FOLLOWED:
+            new = sorted({*before(each)} - found)
+            found.update(new)
             queue += new
-    return False
 
 
 def _comes_last(unit: str) -> bool:
     """These follow many services, and nothing that a lease needs follows them."""
     return unit.startswith(("enforcer-drain.", "systemd-update-utmp", "systemd-nspawn@"))
-
-
-def _is_one_of(unit: str, names: str) -> bool:
-    return bool(re.fullmatch(rf"({names})([-@].*)?\.service", unit))

@@ -333,7 +333,7 @@ def _comes_early(line: Line, prefix: str) -> str:
     if early := early or list(filter(_FAILS_THE_BOOT.fullmatch, line.options)):
         return f"{early[0]} puts it before the network"
     own_unit = f"/etc/systemd/system/{line.unit}"
-    if "_netdev" not in line.options and os.path.lexists(own_unit):
+    if line.number > 0 and "_netdev" not in line.options and os.path.lexists(own_unit):  # a unit file has no number
         return f"{own_unit} takes its place, so it needs _netdev"
     return ""
 

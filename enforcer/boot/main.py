@@ -66,6 +66,15 @@ def _refuse_if_managed(line: Line, client: Client, root: Path) -> None:
         raise EnforcerError(said, hint="crm_mon -1")
 
 
+def _start_by_hand(line: Line, client: Client, waiting: Waiting, output: Output) -> None:
+    """Start the held layers of a line, if it has any. A person waits, so a store that is away is an error."""
+    if client.ask("hold-layers", {"device": line.disk}).get("layers"):
+        if why := waiting.outlook().get("waits_for"):
+            raise EnforcerError(for_terminal(f"{line.target} needs {why}", 1024), hint="enforcer status")
+        Stack(line, client, waiting, output).start()
+        waiting.give_up()
+
+
 def run(arguments: Sequence[str], written: Sequence[Line], client: Client, systemd: Systemd, root: Path) -> int:
     """``written``: the lines of fstab and crypttab. Returns the exit status.
 
@@ -87,15 +96,15 @@ def run(arguments: Sequence[str], written: Sequence[Line], client: Client, syste
         return Exit.OK  # each unit that requires the mount starts these units again
     is_leased = noted is None or noted.disks.get(line.disk, note.LOCAL) != note.LOCAL
     may_be_local = not is_leased and not any(each.ours for each in written if each.place == line.place)
-    for_manager = bool(noted and noted.pacemaker) and verb == "prepare" and systemd.is_booting()
+    may_follow_manager = bool(noted and noted.pacemaker and line.target not in noted.needed)
+    for_manager = may_follow_manager and verb == "prepare" and systemd.is_booting()
     waiting = Waiting(line, lines, client, systemd, output, for_manager=for_manager, may_be_local=may_be_local)
     status: int = Exit.FAILURE
     try:
         if verb == "check":
             status = check(line, device[0], waiting, systemd, output)
         elif verb == "stack":  # the caller has run the steps
-            Stack(line, client, waiting, output).start()
-            waiting.give_up()
+            _start_by_hand(line, client, waiting, output)
             status = Exit.OK
         else:
             waiting.give_up()  # the daemon may remember an earlier start

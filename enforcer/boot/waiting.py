@@ -108,6 +108,7 @@ class Waiting:
 
     def until_ready(self) -> Mapping[str, object]:
         """Returns the daemon's last outlook. Raises EnforcerError if a step fails, or the daemon stays down."""
+        end_s = time.monotonic() + BOOT_WAITS_S
         while True:
             try:
                 if not (why := text(self.outlook(), "waits_for", 1024)):
@@ -122,6 +123,9 @@ class Waiting:
                 if not self.has_daemon:
                     raise
                 why = f"the daemon: {error}"
+            # Pacemaker's start may be ordered after this line, although no daemon has seen that.
+            if self._for_manager and time.monotonic() >= end_s:
+                self._for_manager = self._systemd.state_in_job("pacemaker.service") != "inactive"
             self.pause(why)
 
     def until_ready_with_retries(self, after_failure: Callable[[], None] = lambda: None) -> None:

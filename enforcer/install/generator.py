@@ -260,7 +260,10 @@ def generate(
         for old in (old for new, old in changed.items() if new.options[-1] == "noauto"):
             _leave_out(old, early)
         _keep_trying(lines, normal)
-        mount_points.guard([] if switch else waiting, noted.users if noted else {}, normal)
+        needed = note.obstacles(lines, noted, prefix) if noted else {}  # such a line waits only if it has the option
+        mount_points.guard(
+            [] if switch else [x for x in waiting if not needed.get(x)], noted.users if noted else {}, normal
+        )
     finally:  # a failure above must not make a second writer
         if switch:
             yield from ungated.bar(lines, early, prefix, switch, etc)

@@ -4,14 +4,14 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Container, Iterable
+from collections.abc import Container, Iterable, Sequence
 from pathlib import Path
 
 from enforcer.model.resource import DevNum
 from enforcer.uses.answer import by_owner, pids_of
 from enforcer.uses.namespaces import read_all
 from enforcer.uses.owners import Kind, Owner
-from enforcer.uses.processes import Process, Scan, Wanted
+from enforcer.uses.processes import Scan, Wanted
 from enforcer.uses.subject import Mounts
 
 
@@ -27,13 +27,17 @@ def owners_by_target(targets: Container[str], proc: Path) -> dict[str, list[Owne
         ids.setdefault(mount.dev, set()).add(str(mount.id).encode())
     known = frozenset[bytes]().union(*ids.values())
 
-    def using(devices: Collection[DevNum], among: Iterable[int]) -> list[Process]:
+    def among(devices: Sequence[DevNum], pids: Iterable[int]) -> dict[DevNum, list[Owner]]:
+        """A scan does not tell which filesystem a process uses, so each half is scanned among the users of both."""
         wanted = Wanted(frozenset(each for dev in devices for each in ids[dev]), known, frozenset(devices))
-        return Scan(wanted, proc).look(among).using if devices else []
+        using = Scan(wanted, proc).look(pids).using
+        if len(devices) == 1 or not using:
+            return {dev: [use.owner for use in by_owner(using)] for dev in devices}
+        users, half = [process.pid for process in using], len(devices) // 2
+        return among(devices[:half], users) | among(devices[half:], users)
 
     mounted = {x: mount.dev for mount in mounts.own if (x := os.fsdecode(mount.target)) in targets}
-    users = [process.pid for process in using({*mounted.values()}, pids)]
-    owners = {dev: [use.owner for use in by_owner(using({dev}, users))] for dev in {*mounted.values()}}
+    owners = among(sorted({*mounted.values()}), pids) if mounted else {}
     return {target: owners[dev] for target, dev in mounted.items()}
 
 

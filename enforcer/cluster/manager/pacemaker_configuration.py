@@ -14,12 +14,14 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass, field
+from pathlib import Path
 from typing import NamedTuple
 from xml.etree.ElementTree import Element
 
 from enforcer.cluster.manager.pacemaker_agents import used
 from enforcer.cluster.manager.pacemaker_xml import Unreadable, child, parse, word
 
+STORED = "var/lib/pacemaker/cib/cib.xml"
 _SETS = "instance_attributes"
 _MAPS = ("/dev/mapper/", "/dev/disk/by-id/dm-name-")
 _INFINITY = 1_000_000  # as Pacemaker has it
@@ -71,6 +73,18 @@ def read_configuration(text: bytes) -> Configuration:
     root = parse(text, "cibadmin")
     if root.tag != "configuration":
         raise Unreadable("cibadmin gave something other than the configuration")
+    return _of_element(root)
+
+
+def read_stored(root: Path) -> tuple[Managed, ...] | None:
+    """Read the resources from Pacemaker's own copy on this node, which is there while it does not run."""
+    try:
+        return _of_element(child(parse((root / STORED).read_bytes(), STORED), "configuration")).managed
+    except (OSError, Unreadable):
+        return None
+
+
+def _of_element(root: Element) -> Configuration:
     resources = child(root, "resources")
     reader = _Reader(root)
     primitives = (found for found in _primitives(resources, ()) if not reader.is_fence_device(found[0]))

@@ -4,10 +4,10 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Mapping, Sequence, Set
+from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import NamedTuple
 
 from enforcer._hold import plan, unheld
 from enforcer._hold.exposure import Exposure
@@ -23,9 +23,6 @@ from enforcer.linux.distribution import text_of
 from enforcer.model.findings import Finding, finding
 from enforcer.model.resource import DevNum
 from enforcer.policy.rules import Policy
-
-if TYPE_CHECKING:
-    from enforcer.cluster.manager.pacemaker_configuration import Managed
 
 _OF_KERNEL = ("root", "resume", "mount.usr")
 
@@ -59,27 +56,6 @@ class Cluster(NamedTuple):
     managed: Mapping[str, bool]  # whether Pacemaker moves a group, for those of which it has told
 
 
-class _Used(NamedTuple):
-    """The devices that Pacemaker's resources use, each with its resource, and the stacks that they start."""
-
-    devices: Mapping[str, str]
-    groups: Sequence[str]
-    arrays: bool
-
-
-def _used_by_resources(resources: Sequence[Managed] | None, stored: Mapping[str, Any]) -> _Used:
-    """Until Pacemaker has answered, its last answer counts."""
-    if resources is None:
-        try:
-            devices, groups, arrays = stored["resources"]
-            return _Used({path: str(name) for path, name in devices.items()}, [*map(str, groups)], bool(arrays))
-        except (LookupError, TypeError, ValueError, AttributeError):
-            return _Used({}, [], False)
-    devices = {path: each.id for each in resources for path in each.devices if not each.creates(path)}
-    groups = sorted({name for each in resources for name in each.volume_groups})
-    return _Used(devices, groups, any(each.agent in ("Raid1", "mdraid") for each in resources))
-
-
 class Look:
     """Not for the loop. All methods raise OSError."""
 
@@ -102,8 +78,11 @@ class Look:
         moved = {**dict.fromkeys(map(str, old if isinstance(old, list) else ()), True), **cluster.managed}
         self.managed = sorted(name for name, is_moved in moved.items() if is_moved)
         self._make_list(survey)
-        used = _used_by_resources(facts.resources, stored) if node.site.pacemaker else _Used({}, [], False)
-        paths = {*(line.disk for line in written.lines), *used.devices} - {""}
+        resources = facts.resources or ()
+        used = {path: each.id for each in resources for path in each.devices if not each.creates(path)}
+        groups = {name for each in resources for name in each.volume_groups}
+        arrays = any(each.agent in ("Raid1", "mdraid") for each in resources)
+        paths = {*(line.disk for line in written.lines), *used} - {""}
         self.lines = self._layers.layers(paths, layers.read(node.root))
         held = self.lines if holds else {}
         self.note = notes.make(survey, written, held, facts, before)
@@ -113,18 +92,12 @@ class Look:
         waiting = [x for x in self.lines if self._layers.waits(x) or (x in waited and survey.finder.find(x) is None)]
         self._unheld = [
             *unheld.of_lines(self.boot, node.site, held, self.note.disks, {*waiting * holds}.__contains__),
-            *unheld.of_resources(used.devices, held, used.groups, arrays=used.arrays),
+            *unheld.of_resources(used, held, groups, arrays=arrays),
         ]
         if self._unheld:
             paths = {each.disk for each in self._unheld if not each.layers}
             self._make_list(survey.sparing(paths, {layer for each in self._unheld for layer in each.layers}))
-        self.memory: dict[str, object] = {
-            "lines": self.lines,
-            "waiting": waiting,
-            "managed": self.managed,
-            "resources": used,
-        }
-        self.memory |= self.plan.memory.as_json()
+        self.memory = {"lines": self.lines, "waiting": waiting, "managed": self.managed, **self.plan.memory.as_json()}
 
     def _make_list(self, survey: Survey) -> None:
         node = self._node

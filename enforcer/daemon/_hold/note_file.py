@@ -32,8 +32,11 @@ _SCAN_EVERY_S = 30.0  # a scan reads the open files of all processes
 class NoteFile:
     """``places``: those of the policy. ``connect(limit_s)`` reaches systemd. Not for the loop; raises OSError."""
 
-    def __init__(self, root: Path, places: Sequence[str], connect: Callable[[float], Systemd]) -> None:
+    def __init__(
+        self, root: Path, places: Sequence[str], connect: Callable[[float], Systemd], *, pacemaker: bool
+    ) -> None:
         self._root, self._places, self._connect = root, places, connect
+        self._pacemaker = pacemaker
         self._next: tuple[dict[str, str], tuple[Policy, ...]] = ({}, ())
         self._scanned: tuple[float, Sequence[Line], Services] | None = None
         self._reload_is_due = False
@@ -60,7 +63,9 @@ class NoteFile:
             lines = dependents((x for x in boot.lines if x.disk and not boot.troubles.get(x)), boot.lines, Bond.FOLLOWS)
             owners = owners_by_target({line.target for line in lines}, self._root / "proc") if lines else {}
             with contextlib.closing(self._connect(_SYSTEMD_S)) as systemd:
-                found = services.find(self._root, [*lines], owners, systemd, self.read())
+                found = services.find(
+                    self._root, [*lines], owners, systemd, self.read()._replace(pacemaker=self._pacemaker)
+                )
         except OSError as error:
             log.warning("cannot find out which services use the lines of fstab: %s", error)
             return self.last_services(boot)

@@ -66,7 +66,7 @@ def _need(line: Line, survey: Survey, layers: Sequence[Layer], facts: Facts, bef
     device, old = survey.finder.find(line.disk), before.disks.get(line.disk, "")
     if any(not layer.is_plain for layer in layers):
         is_leased = True
-    elif device:
+    elif device and not (device.problem and old in (LEASED, MANAGED)):  # a map may outlast its disks
         seen = survey.devices[device.dev]
         is_leased = any(needs_lease(policy, guards(policy, *seen), line) for policy in facts.policies.judged)
     elif old in (LEASED, MANAGED):

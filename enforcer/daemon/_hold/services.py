@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import functools
+import itertools
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
@@ -11,15 +12,17 @@ from typing import Any, NamedTuple, Protocol
 from enforcer._next_boot import essential
 from enforcer._next_boot.cycles import early_followers
 from enforcer._next_boot.note import Note
-from enforcer._next_boot.tables import Line
+from enforcer._next_boot.tables import EARLY_TARGET, Line
 from enforcer.uses.mount_users import starters
 from enforcer.uses.owners import Kind, Owner
+
+_PACEMAKER = "pacemaker.service"
 
 
 class Manager(Protocol):
     """The part of ``linux.systemd.Systemd`` that is needed here."""
 
-    def get(self, unit: str, key: str) -> Any: ...
+    def get(self, unit: str, key: str, interface: str = "Unit") -> Any: ...
 
 
 class Services(NamedTuple):
@@ -32,7 +35,7 @@ class Services(NamedTuple):
 def find(
     root: Path, lines: Sequence[Line], owners: Mapping[str, Iterable[Owner]], manager: Manager, before: Note
 ) -> Services:
-    """``owners``: the present users of each mounted line. Raises OSError.
+    """``owners``: the present users of each mounted line. ``before``: the last note. Raises OSError.
 
     A service may use a filesystem only now and then, and a shutdown stops it before the daemon. So it stays a user as
     long as it is installed. But a line stays needed only until its service is seen to run without it.
@@ -41,9 +44,14 @@ def find(
 
     @functools.cache
     def followers(unit: str) -> Sequence[str]:
-        """A mount without a file was made at run time, and is in no boot."""
+        """No boot has a mount without a file, or the order that Pacemaker gives its own services while they run."""
         is_in_boot = not unit.endswith(".mount") or manager.get(unit, "FragmentPath")
-        return (manager.get(unit, "Before") or ()) if is_in_boot else ()
+        later = (manager.get(unit, "Before") or ()) if is_in_boot else ()
+        if _PACEMAKER in later and any(
+            x.endswith("/50-pacemaker.conf") for x in manager.get(unit, "DropInPaths") or ()
+        ):
+            return [each for each in later if each != _PACEMAKER]
+        return [*later]
 
     @functools.cache
     def is_installed(unit: str) -> bool:
@@ -53,17 +61,31 @@ def find(
     def may_wait(unit: str) -> bool:
         return is_installed(unit) and not essential.is_essential(unit, followers, kubelet=kubelet)
 
+    @functools.cache
+    def precedes_store(unit: str) -> bool:
+        return any(essential.serves_store(x, kubelet=kubelet) for x in essential.with_followers(unit, followers))
+
+    @functools.cache
+    def precedes_network(unit: str) -> bool:
+        return any(map(EARLY_TARGET.fullmatch, essential.with_followers(unit, followers)))
+
+    @functools.cache
+    def precedes_pacemaker(unit: str) -> bool:
+        return before.pacemaker and _PACEMAKER in essential.with_followers(unit, followers)
+
     needed, users = {}, {}
     for line in (line for line in lines if line.target.startswith("/")):
         now = [*owners.get(line.target, ())]
         seen = {*before.users.get(line.target, ()), *(unit for owner in now for unit in starters(owner))}
         if waiting := sorted(filter(may_wait, seen)):
             users[line.target] = waiting
-        units = [*(owner.name for owner in now if owner.kind is Kind.UNIT), *followers(line.unit)]
+        using = [owner.name for owner in now if owner.kind is Kind.UNIT and owner.name.endswith(".service")]
         if (old := before.needed.get(line.target, "")).endswith(".service") and is_installed(old):
-            units += [old] * (line.target not in owners or manager.get(old, "ActiveState") != "active")
-        if unit := next((each for each in units if essential.serves_store(each, kubelet=kubelet)), ""):
+            is_judged = line.target in owners and manager.get(old, "ActiveState") == "active"
+            using += [old] * (not is_judged and manager.get(old, "Type", "Service") != "oneshot")
+        # A line that waits for Pacemaker's answer cannot come before it either.
+        ordered = (each for each in followers(line.unit) if precedes_store(each) or precedes_pacemaker(each))
+        if unit := next(itertools.chain((x for x in using if precedes_store(x) or precedes_network(x)), ordered), ""):
             needed[line.target] = unit
-    for line in (line for line in lines if line.disk):  # one by one, because a line that stays early moves no others
-        needed |= {each.target: unit for each, unit in early_followers([line], lines, followers).items()}
-    return Services(needed, users)
+    early = early_followers((line for line in lines if line.disk), lines, followers)
+    return Services(needed | {line.target: unit for line, unit in early.items()}, users)

@@ -154,7 +154,9 @@ class Upkeep:
 
         def write(survey: Survey, boot: Boot) -> None:
             file = self._note_file
-            facts = notes.Facts(file.policies(policy), file.last_services(boot), self._node.site.pacemaker, resources)
+            facts = notes.Facts(
+                file.policies(policy), file.last_services(boot), self._node.site.pacemaker, self._or_stored(resources)
+            )
             file.write(notes.make(survey, boot, layers.read(self._root), facts, file.read()))
 
         try:
@@ -217,6 +219,14 @@ class Upkeep:
         can_hold = self._has_udev and (root / SCRIPT).exists() and note.has_generator(root)
         return can_hold and can_refuse(policy) and not switch.is_declined(root)
 
+    def _or_stored(self, resources: Sequence[Managed] | None) -> Sequence[Managed] | None:
+        """A node is often upgraded and rebooted while its Pacemaker is stopped. Not for the loop."""
+        if not self._node.site.pacemaker:
+            return None
+        from enforcer.cluster.manager.pacemaker_configuration import read_stored  # only such a node loads it
+
+        return read_stored(self._root) if resources is None else resources
+
     async def _survey(self) -> tuple[Survey, Boot]:
         devices = {dev: Seen(known.device, known.facts) for dev, known in self._devices.known.items()}
         return await asyncio.to_thread(self._node.survey, self._policy.now, devices)
@@ -232,8 +242,6 @@ class Upkeep:
             survey.members = {dev: member for dev, member in read.items() if member}
             survey.members |= await asyncio.to_thread(survey.members_on_volumes)
         managed = await self._managed(survey) if node.site.pacemaker and holds else {}
-        if node.site.pacemaker and self._resources() is None and not is_last:
-            await self._view.health()
         if is_last:
             services = await asyncio.to_thread(file.last_services, boot)
         else:
@@ -243,7 +251,7 @@ class Upkeep:
             # The first list has only what udev has started before, so it takes no disk away while the store is down.
             is_first = not listing.parse(text_of(self._root / LIST)).unseen
             cluster = Cluster(seen_by, frozenset() if is_first else new, managed)
-            facts = notes.Facts(file.policies(survey.policy), services, node.site.pacemaker, resources)
+            facts = notes.Facts(file.policies(survey.policy), services, node.site.pacemaker, self._or_stored(resources))
             made = Look(node, survey, boot, cluster, facts, file.read(), holds=holds)
             if not self._audit_only:
                 file.write(made.note)

@@ -45,7 +45,7 @@ def wire(base: Base, core: Core, resources: Callable[[], Sequence[Managed] | Non
         core.devices,
         base.policy,
         Labels(base.disks),
-        NoteFile(start.root, places, partial(Systemd, root=start.root)),
+        NoteFile(start.root, places, partial(Systemd, root=start.root), pacemaker=node.site.pacemaker),
         new_luns,
         core.view,
         resources,

@@ -82,7 +82,7 @@ def test_a_line_stays_early_if_waiting_would_make_an_ordering_cycle(unit, text, 
         node.put(f"etc/systemd/system/{unit}", text)
         node.put("etc/systemd/system/boot.target.d/more.conf", f"[Unit]\nWants={unit}")
         node.boot("/dev/sdx /srv/db ext4 x-systemd.growfs,usrquota 0 2\n/srv/db/home /export none bind")
-        manager = SimpleNamespace(get=lambda unit, key: node.of(unit, key.replace("tPath", "t Path")))
+        manager = SimpleNamespace(get=lambda unit, key, *_: node.of(unit, key.replace("tPath", "t Path")))
         needed = services.find(node.top, tables.read(node.top / "etc/fstab"), {}, manager, Note()).needed
         assert needed.get("/srv/db") == (unit if is_left else None)
     with installed() as node:
@@ -110,6 +110,12 @@ def test_a_new_line_does_not_wait_if_the_system_or_the_store_needs_it_or_its_dis
         lines = "/dev/sda / btrfs\n/dev/sda /home btrfs\n/dev/sdb /boot xfs\n/dev/sdc /srv xfs\n"
         noting(node, {}, needed={"/var/lib/etcd": "etcd"}).boot(f"{lines}/srv/etcd /var/lib/etcd none bind")
         assert not [unit for unit in started(node) if unit.startswith(("enforcer-prepare", "enforcer-seal@"))]
+
+
+def test_the_data_of_the_store_is_not_sealed_even_if_its_line_has_the_option():
+    with installed() as node:
+        noting(node, {}, needed={"/srv/db": "etcd"}).boot("/dev/sdx /srv/db ext4 x-enforcer\n/dev/sdz /new ext4")
+        assert {unit for unit in started(node) if unit.startswith("enforcer-seal@")} == {"enforcer-seal@new.service"}
 
 
 def test_without_the_gate_a_leased_line_is_left_out_and_one_that_the_note_does_not_know_is_not():

@@ -210,3 +210,20 @@ def test_a_disk_of_pacemaker_is_not_started_by_the_boot_but_by_pacemaker(tmp_pat
     with pytest.raises(EnforcerError, match="Pacemaker manages its disk"):
         prepare(note.MANAGED, DOWN, early, early)
     assert prepare(note.MANAGED, AWAY, early) == prepare(note.LEASED, early) == 0
+
+
+@pytest.mark.parametrize(("job", "asks_last"), [("inactive", False), ("", True)])
+def test_a_line_gives_up_the_wait_for_pacemaker_only_if_its_start_is_held_up_too(tmp_path, monkeypatch, job, asks_last):
+    monkeypatch.setattr(waiting, "BOOT_WAITS_S", 0)
+    node, asked = Node({"waits_for": "the cluster manager"}).noting(tmp_path, pacemaker=True), []
+    node.booting, node.state_in_job, ask = True, lambda _: job, node.ask
+    node.ask = lambda verb, fields: asked.append(fields.get("manager")) or ask(verb, fields)
+    assert node.run("prepare", "/srv/db", line=PLAIN) == 0 and asked[1] is True and asked[-1] is asks_last
+
+
+def test_a_mount_by_hand_waits_neither_for_an_unknown_device_nor_for_the_store() -> None:
+    node = Node(AWAY)
+    assert node.run("stack", "/srv/db", line=PLAIN) == 0
+    node.steps = {"layers": [["md array", "/dev/md0", "1", False]]}
+    with pytest.raises(EnforcerError, match="needs the lease store"):
+        node.run("stack", "/srv/db", line=PLAIN)

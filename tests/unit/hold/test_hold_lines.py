@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import subprocess
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from enforcer._hold import switch, udev
 from enforcer._hold.listing import dashed
 from enforcer._next_boot import note, tables
 from enforcer._next_boot.note import LEASED, LOCAL, MANAGED, Note
-from enforcer.cluster.manager.pacemaker_configuration import Managed
+from enforcer.cluster.manager.pacemaker_configuration import STORED, Managed
 from enforcer.cluster.view import NoCluster
 from enforcer.daemon import assembly
 from enforcer.daemon._cib_disks.watch import CibWatch
@@ -30,6 +31,10 @@ from tools.rig.labels import lvm_id
 A, B = "/dev/disk/by-label/a", "/dev/disk/by-label/b"
 TWO = {"etc/fstab": "LABEL=a /a xfs defaults 0 2\nLABEL=b /b xfs defaults 0 2\n"}
 ONLY_A = rule("enforce", wwn("sda"))
+FILESYSTEM = """<primitive id="{}" class="ocf" provider="heartbeat" type="Filesystem">
+<instance_attributes id="{}-1"><nvpair id="{}-2" name="device" value="{}"/></instance_attributes></primitive>"""
+RESOURCES = FILESYSTEM.format(*"aaa", "/dev/vg/thin") + FILESYSTEM.format(*"bbb", "/dev/md/books")
+CIB = f"<cib><configuration><resources>{RESOURCES}</resources></configuration></cib>"
 THIN_UNIT = "[Mount]\nWhat=/dev/vg/thin\nWhere=/srv\nType=xfs\n"
 
 
@@ -97,6 +102,15 @@ def test_an_absent_disk_keeps_its_verdict_but_is_not_local_under_another_policy(
         node.remove(name)
     assert noted(node.start()).disks == {A: LEASED, B: LOCAL}
     assert noted(node.policy(SAN)).disks == {A: LEASED}
+
+
+def test_a_map_that_has_outlasted_its_lun_does_not_make_its_line_local(node):
+    node.group(node.disk("sda"))
+    node.link(node.activate_thin(), "disk/by-uuid/1")
+    assert noted(node.has({"etc/fstab": "UUID=1 /srv xfs"})).disks == {"/dev/disk/by-uuid/1": LEASED}
+    node.stop(), node.remove("sda")
+    assert noted(node.start()).disks == {"/dev/disk/by-uuid/1": LEASED}
+    assert node.ask("hold-layers", device="/dev/disk/by-uuid/1")["layers"]
 
 
 def test_with_a_damaged_note_every_line_waits_until_the_daemon_has_replaced_it(node):
@@ -175,7 +189,9 @@ def test_an_array_whose_line_cannot_wait_stays_unheld_also_while_its_disks_are_a
     [({}, "noauto"), ({"etc/systemd/system/remote-fs.target.wants/srv.mount": ""}, "nofail")],
     ids=["by hand", "after the network"],
 )
-def test_a_unit_file_that_can_wait_gets_its_stack_started_and_frees_none(node, files, options):
+def test_a_unit_file_that_can_wait_gets_its_stack_started_and_frees_none(node, monkeypatch, files, options):
+    lexists = os.path.lexists
+    monkeypatch.setattr(os.path, "lexists", lambda path: lexists(f"{node.root}{path}") or lexists(path))
     node.group(node.disk("sda"))
     node.has({"etc/systemd/system/srv.mount": THIN_UNIT + "Options=_netdev\n" * bool(files), **files})
     assert noted(node).units == {"/srv": ["/dev/vg/thin", "xfs", options]}
@@ -205,7 +221,8 @@ def test_a_line_on_a_disk_of_pacemaker_is_noted_so_also_before_pacemaker_answers
 def test_a_stack_that_a_resource_uses_stays_unheld_until_a_resource_starts_it(node, monkeypatch):
     node.group(node.disk("sda")), node.mirror(node.disk("sdb"))
     users = Managed("a", ("/dev/vg/thin",), agent="Filesystem"), Managed("b", ("/dev/md/books",), agent="Filesystem")
-    for told in (users, None):
+    node.has({STORED: CIB})
+    for told in (None, users):
         beside_pacemaker(node, monkeypatch, told)
         assert {subject for _, subject in node.found()} == {"vg", "books"}
         assert node.verdicts("sda", "sdb") == "hide free"
@@ -263,7 +280,7 @@ class Units:
     def __init__(self, before=None, **states):
         self.before, self.states = before or {}, states
 
-    def get(self, unit, key):
+    def get(self, unit, key, _interface="Unit"):
         state = self.states.get(unit.partition(".")[0], "active")
         loaded = "not-found" if state == "removed" else "loaded"
         return {"Before": self.before.get(unit), "LoadState": loaded, "ActiveState": state, "FragmentPath": "/"}.get(
@@ -277,9 +294,9 @@ def found(users, units=None, before=None):
     return services.find(Path("/nonexistent"), lines, owners, units or Units(), before or Note())
 
 
-def test_a_user_is_remembered_while_it_is_installed_unless_the_network_or_a_login_needs_it():
-    before = {"vpn.service": ["network-online.target"], "ldap.service": ["nss-user-lookup.target"]}
-    first = found(["db", "vpn", "ldap", "ssh", "pacemaker"], Units(before))
+def test_a_user_is_remembered_while_it_is_installed_unless_pacemaker_or_a_login_needs_it():
+    before = {"vms.service": ["pacemaker.service"], "ldap.service": ["nss-user-lookup.target"]}
+    first = found(["db", "vms", "ldap", "ssh", "pacemaker"], Units(before))
     assert first == ({}, {"/srv": ["db.service"]})
     assert found(None, before=Note(users=first.users)) == first
     assert found([], Units(db="removed"), Note(users=first.users)).users == {}
@@ -290,6 +307,26 @@ def test_a_line_that_etcd_uses_is_needed_until_etcd_runs_without_it():
     assert needed == {"/srv": "etcd.service"}
     assert found([], Units(etcd="inactive"), Note(needed=needed)).needed == needed
     assert found([], before=Note(needed=needed)).needed == {}
+
+
+def test_a_line_is_needed_if_its_user_comes_before_the_network_or_it_comes_before_the_store_or_pacemaker():
+    assert found(["vpn"], Units({"vpn.service": ["network-online.target"]})).needed == {"/srv": "vpn.service"}
+    for last, pacemaker in (("etcd", False), ("pacemaker", True)):
+        before = {"srv.mount": ["certs.service"], "certs.service": [f"{last}.service"]}
+        assert found([], Units(before), Note(pacemaker=pacemaker)).needed == {"/srv": "certs.service"}
+
+
+def test_a_service_that_pacemaker_has_started_makes_no_line_needed():
+    units = Units({"srv.mount": ["db.service"], "db.service": ["pacemaker.service"]})
+    drop_ins, get = ["/run/systemd/system/db.service.d/50-pacemaker.conf"], units.get
+    units.get = lambda unit, key, *_: drop_ins if key == "DropInPaths" else get(unit, key)
+    assert found(["db"], units, Note(pacemaker=True)).needed == {}
+
+
+def test_neither_a_backup_of_etcd_nor_an_order_after_all_filesystems_makes_a_line_needed():
+    before = {"srv.mount": ["etcd-backup.service", "local-fs.target", "remote-fs.target"]}
+    before |= {"local-fs.target": ["etcd.service"], "remote-fs.target": ["etcd.service"]}
+    assert found(["etcd-backup"], Units(before)) == ({}, {"/srv": ["etcd-backup.service"]})
 
 
 def test_a_line_is_needed_if_systemd_orders_it_before_an_early_target():
