@@ -19,7 +19,7 @@ class Home(NamedTuple):
     """One stack. Of all nodes that note it, the one with the highest ``rank`` is its home."""
 
     name: str
-    unit: str  # the instance of enforcer-stack@.service. The stacks of one volume group share it
+    unit: str  # the instance of enforcer-stack@.service. The stacks of a volume group share one, as do those of bcache
     rank: int = 0
     token: int = 0  # of this node's last lease on it
     boot_id: str = ""  # in which it has run here last

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``python3 -m enforcer.boot.home UUID`` starts the held stacks whose home is this node, for ``enforcer-stack@``."""
+"""``python3 -m enforcer.boot.home INSTANCE`` starts the held stacks of one ``enforcer-stack@`` on their home node."""
 
 from __future__ import annotations
 
@@ -83,6 +83,8 @@ class Homecoming:
             except NotStarted:
                 self._failures[name] += 1
                 return "peer"  # the next answer tells whether another node was quicker
+            if wanted[0].kind != layers.VOLUME:
+                self._commands.await_udev()
         elif why:
             self._say(name, f"stays down: {why}")
         elif self._failures[name] == TRIES and verdict.get("layers"):

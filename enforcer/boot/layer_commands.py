@@ -25,6 +25,7 @@ Command = Sequence[str]
 Runner = Callable[[Command], tuple[int, str]]  # exit code and output
 DEGRADED_S = 30.0  # then an array starts without its missing members, as by mdadm-last-resort@.timer
 TRIES = 3  # the daemon may learn only from a refusal that the store has gone
+_ACTIVATION_S = 60.0
 _IN_ONE_COMMAND = 1000  # volumes; an argument may have 128 KiB
 # The kernel opens a member of bcache by itself, and needs the lease of an open for that.
 _REGISTER = 'modprobe bcache && exec 9<> "$1" && echo "$1" > /sys/fs/bcache/register'
@@ -66,6 +67,13 @@ class LayerCommands:
             self._output.line(for_terminal(f"starting {what}: {shlex.join(command)}", 1024))
             if code := self._run(command)[0]:
                 raise NotStarted(for_terminal(f"{what} has not started: {command[0]} has exit code {code}"))
+
+    def await_udev(self) -> None:
+        """Wait for the links of new devices, and for the volumes that LVM's own rule activates on them."""
+        self._run(("udevadm", "settle", "--timeout=30"))
+        end_s = time.monotonic() + _ACTIVATION_S
+        while time.monotonic() < end_s and not self._run(("systemctl", "-q", "is-active", "lvm-activate-*"))[0]:
+            time.sleep(1.0)
 
     def as_udev_would(self, volumes: Sequence[Layer]) -> list[Command]:
         """Return the commands that activate those volumes which LVM's settings let start by themselves."""

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Collection, Iterable, Mapping
-from pathlib import Path
 
 from enforcer._hold.listing import dashed
 from enforcer._hold.survey import as_device
@@ -23,7 +22,7 @@ from enforcer.daemon.homes.stacks import POOLS, resources_of
 from enforcer.model.errors import EnforcerError
 from enforcer.model.intent import Caller, Intent
 from enforcer.model.lease import Denied, HeldLease, Liveness
-from enforcer.model.resource import ResourceId, UseKind
+from enforcer.model.resource import Mode, ResourceId, UseKind
 from enforcer.model.volumes import is_change
 from enforcer.policy.engine import decide
 from enforcer.policy.rules import RuleMode
@@ -32,6 +31,7 @@ from enforcer.storage.lvm.metadata import Group, Volume
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.catalogue import KnownDevices
 from enforcer.workflow.disks.known import Known
+from enforcer.workflow.leasing._peer_uses import PeerUses
 from enforcer.workflow.leasing.in_the_way import InTheWay
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.volumes.groups import Groups
@@ -50,10 +50,10 @@ class Holders:
         groups: Groups,
         maps: VolumeMaps,
         in_the_way: InTheWay,
-        root: Path,
+        peer_uses: PeerUses,
     ) -> None:
         self._client, self._devices, self._policy = client, devices, policy
-        self._groups, self._maps, self._in_the_way, self._root = groups, maps, in_the_way, root
+        self._groups, self._maps, self._in_the_way, self._peer_uses = groups, maps, in_the_way, peer_uses
 
     async def answer(self, request: Mapping[str, object]) -> Answer:
         """Judge the volume with this ``uuid``, or else with this ``name``, in the group of the ``disks``.
@@ -90,7 +90,8 @@ class Holders:
             wanted = frozenset(disk for part in parts for label in part.disks() for disk in places.get(label, ()))
         if (denied := await self._denied(wanted)) is None:
             return {"siblings": await self._siblings(group, volume, is_whole=is_whole)}
-        if await is_let_go(self._client, denied) or all(is_change(x.lease.resource) for x in denied.blocking):
+        is_command = {is_change(each.lease.resource) for each in denied.blocking} == {True}
+        if is_command or await is_let_go(self._client, denied):
             wait_s = max(wait_s, self._policy.now.defaults.deadline_s)
         return {"held": denied.reason, "remedy": denied.remedy, "wait_s": math.ceil(wait_s)}
 
@@ -107,14 +108,17 @@ class Holders:
         return labels, wait_s
 
     async def _denied(self, wanted: Collection[ResourceId]) -> Denied | None:
-        blocking = await self._blocking(wanted)
-        if blocking and await self._in_the_way.freed(blocking):
-            blocking = await self._blocking(wanted)
-        return self._in_the_way.explain(refusal(blocking)) if blocking else None
+        denied = await self._in_the_store(wanted)
+        if denied and await self._in_the_way.freed(denied.blocking + denied.users):
+            denied = await self._in_the_store(wanted)
+        return denied and self._in_the_way.explain(denied)
 
-    async def _blocking(self, wanted: Collection[ResourceId]) -> tuple[HeldLease, ...]:
+    async def _in_the_store(self, wanted: Collection[ResourceId]) -> Denied | None:
         found = [held for lun in sorted({x.lun for x in wanted}) for held in await self._client.store.leases(lun)]
-        return tuple(held for held in found if self._stays(held) and any(map(held.lease.resource.meets, wanted)))
+        if blocking := [held for held in found if self._stays(held) and any(map(held.lease.resource.meets, wanted))]:
+            return refusal(tuple(blocking))
+        unleased = await self._peer_uses.against(wanted, Mode.EX, _ANSWER_S, granted=False)
+        return unleased if unleased and unleased.users else None
 
     def _stays(self, held: HeldLease) -> bool:
         """Tell whether a request would neither take a lease over nor evict its holder."""
@@ -129,7 +133,7 @@ class Holders:
         tied = (x for x in group.volumes.values() if is_whole or x.name in pools or not pools.isdisjoint(x.made_of))
         named = {f"{group.name}/{each.name}": each for each in tied if each.visible and each is not volume}
         try:
-            managed = await asyncio.to_thread(of_ha_guests, self._root, named)
+            managed = await asyncio.to_thread(of_ha_guests, self._maps.disks.root, named)
         except Undecided:
             return []
         return [Layer(VOLUME, name, dashed(each.uuid)) for name, each in named.items() if name not in managed]

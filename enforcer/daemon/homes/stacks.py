@@ -77,11 +77,15 @@ class Stacks:
         self.by_key = {each.key: each for stack in survey.stacks for each in self._divide(stack)}
         self._read = {str(x) for device in survey.on_disks if device.dev not in survey.unread for x in device.resources}
         bare = (dev for dev, member in survey.members.items() if member.kind is Kind.LVM and not member.metadata)
-        self._bare = {str(each) for dev in bare for each in survey.devices[dev].device.resources}
+        new = (each.dev for each in survey.on_disks if not udev.record(survey.root, each.dev).properties)
+        self._unclear = {*map(str, self._disks({*bare, *new}))}
 
     def show_all(self, disks: Collection[str], *, was_there: bool) -> bool:
-        """Tell whether a stack on these disks would be listed. A first read may miss metadata that is being written."""
-        return self._read.issuperset(disks) and (was_there or self._bare.isdisjoint(disks))
+        """Tell whether a stack on these disks would be listed.
+
+        A first look may come before that of udev, or miss metadata that another node is just writing.
+        """
+        return self._read.issuperset(disks) and (was_there or self._unclear.isdisjoint(disks))
 
     def _divide(self, stack: Stack) -> Iterator[HeldStack]:
         if stack.metadata is not None:
@@ -101,7 +105,7 @@ class Stacks:
         layer = Layer(MD, path, uuid) if stack.kind is Kind.MD else Layer(BCACHE, stack.name, uuid)
         return HeldStack(
             key=_key(uuid),
-            unit=digits(uuid),
+            unit=digits(uuid) if stack.kind is Kind.MD else "bcache",  # a device appears only with its cache
             name=stack.describe(),
             kind=stack.kind,
             members=frozenset(stack.members),

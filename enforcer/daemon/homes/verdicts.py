@@ -22,6 +22,7 @@ from enforcer.daemon.homes.tracker import Tracker
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import HeldLease, Liveness
 from enforcer.model.resource import Mode
+from enforcer.workflow.leasing._peer_uses import PeerUses
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.store_state import StoreState
 
@@ -29,6 +30,7 @@ STORE, DISKS, MANAGER, PEER, NOTHING = "store", "disks", "manager", "peer", "not
 _DISKS_S = 90.0  # systemd's default limit for a device
 _DAY_S = 86_400.0
 _UNHEARD_S = 60.0
+_ANSWER_S = 10.0
 _HOLDER_S = 15.0  # a probe or a command of LVM lets go by then
 
 
@@ -48,11 +50,12 @@ class Verdicts:
         tracker: Tracker,
         client: LeaseClient,
         state: StoreState,
+        peer_uses: PeerUses,
         managers: Managers,
         look_again: Callable[[], Awaitable[None]],
     ) -> None:
         self._tracker, self._client, self._state = tracker, client, state
-        self._managers, self._look_again = managers, look_again
+        self._peer_uses, self._managers, self._look_again = peer_uses, managers, look_again
         self._names: dict[str, dict[str, str]] = {}  # by unit and key; a round may forget a stack before its unit asks
         for key, home in tracker.homes.items():
             self._names.setdefault(home.unit, {})[key] = home.name
@@ -91,7 +94,7 @@ class Verdicts:
             if manager := await self._managers.of(stack):
                 tracker.change(key, home._replace(manager=manager))
                 return Verdict(f"{manager} manages it")
-            return self._by_store(stack, home, await seen.now())
+            return await self._by_store(stack, home, await seen.now())
         except Undecided as error:
             return Verdict(str(error), MANAGER)
         except StoreUnavailable as error:
@@ -106,7 +109,7 @@ class Verdicts:
             self._tracker.change(key, home._replace(missed=True))
         return Verdict("its disks", NOTHING if home.missed else DISKS)
 
-    def _by_store(self, stack: HeldStack, home: Home, now: _Store) -> Verdict:
+    async def _by_store(self, stack: HeldStack, home: Home, now: _Store) -> Verdict:
         key, peers = stack.key, now.peers
         if node := peers.later_user(stack, home, now.leases, now.grants):
             return self._give_up(key, f"{node} has used it last")
@@ -115,8 +118,12 @@ class Verdicts:
         if others:
             return self._when_held(stack, others, peers)
         if own := tuple(x for x in held if not may_take_over(x)):  # of an earlier boot, whose end is not proven
-            denied = refusal(own)
-            return Verdict(f"its lease: {'; '.join(filter(None, (denied.reason, denied.remedy)))}", NOTHING)
+            stranded = refusal(own)
+            return Verdict(f"its lease: {stranded.reason}; {stranded.remedy}", NOTHING)
+        if denied := await self._peer_uses.against(stack.resources, Mode.EX, _ANSWER_S, granted=False):
+            if not denied.users:
+                return Verdict(f"its lease: {denied.reason}", NOTHING)
+            return Verdict(denied.reason, PEER if self._waited_s(key, PEER) < _HOLDER_S else "")
         if peers.unheard() and self._waited_s(key, "unheard") < _UNHEARD_S:
             return Verdict(f"the report of {', '.join(peers.unheard())}", PEER)
         named = (each._replace(name=home.device or each.name) if each.kind == MD else each for each in stack.layers)

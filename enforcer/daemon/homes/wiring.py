@@ -39,15 +39,16 @@ def wire(
     root = base.start.root
     managers = Managers(core.view, root)
     tracker = Tracker(root, base.me, core.devices, core.leases, lambda: peers.records, managers, Users(root))
-    verdicts = Verdicts(tracker, core.client, base.store_state, managers, look_again)
-    holders = Holders(core.client, core.devices, base.policy, groups, base.volume_maps, in_the_way, root)
+    verdicts = Verdicts(tracker, core.client, base.store_state, peers, managers, look_again)
+    holders = Holders(core.client, core.devices, base.policy, groups, base.volume_maps, in_the_way, peers)
 
     async def hear(look: Look) -> None:
         await tracker.hear_look(await asyncio.to_thread(_stacks_of, look))
 
-    after_look(hear)
-    # A gate that only records would let a start pass although another node has just taken the stack.
+    # A gate that only records would let every start pass, and its looks show no held stack.
     starts = {} if base.start.audit_only else {"home-stack": verdicts.answer}
+    if starts:
+        after_look(hear)
     return Homes(
         entries=tracker.entries,
         acting={**starts, "volume-holder": holders.answer},

@@ -76,6 +76,9 @@ class Store(SqliteStore):
     async def forget_old_boots(self):
         return await super().forget_old_boots() if self._site.proves_boots else ()
 
+    async def fences(self):
+        return dict.fromkeys(self._site.fenced, "2027-01-01T00:00:00Z")
+
     async def last_grants(self):
         return dict(self._site.turns)
 

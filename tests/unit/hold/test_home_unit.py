@@ -10,12 +10,13 @@ from types import SimpleNamespace
 
 import pytest
 from lab_day import ROOT
+from lab_hold import ARRAY
 
 from enforcer._hold.listing import LIST
 from enforcer._next_boot import homes
 from enforcer._next_boot.homes import Home
-from enforcer._next_boot.layers import VOLUME, Layer
-from enforcer.boot import home
+from enforcer._next_boot.layers import MD, VOLUME, Layer
+from enforcer.boot import home, layer_commands
 from enforcer.boot.layer_commands import TRIES, LayerCommands
 from enforcer.cli.output import Output
 from enforcer.install import generator
@@ -149,6 +150,18 @@ def test_a_stack_that_does_not_start_fails_the_unit_but_not_at_the_first_try(boo
     boot.refusals = 100
     with pytest.raises(EnforcerError, match="the pool has not started"):
         boot.run(lambda _: START)
+
+
+def test_the_users_of_an_array_wait_for_the_volumes_that_udev_activates_on_it(host, boot, monkeypatch):
+    def tool(command):
+        return int(command[0] == "systemctl" and boot.now_s >= 5), ""
+
+    monkeypatch.setattr(layer_commands, "time", home.time)
+    host.mirror(host.disk("sda"))
+    boot.root, boot._lvm = host.root, tool
+    boot.ask = lambda *_: {"stacks": [{"name": "the array", "layers": [Layer(MD, "/dev/md/books", str(ARRAY))]}]}
+    boot.run(None)
+    assert "mdadm --assemble" in boot.said.getvalue() and boot.now_s == 5
 
 
 def test_a_daemon_is_waited_for_only_while_it_comes(boot):

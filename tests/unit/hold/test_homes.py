@@ -19,6 +19,8 @@ from enforcer.settings import StoreKind
 from enforcer.workflow.requests import callers
 from tools.rig.labels import Volume, lvm_id
 
+pytestmark = pytest.mark.thorough
+
 ARRAY, POOL = ["/dev/md/books"], ["vg/thin", "vg/pool"]
 BOTH = ARRAY + POOL
 BOOKS, GUESTS = "the md array books", "the volume vg/pool"
@@ -122,6 +124,15 @@ def test_an_idle_stack_has_no_home_here_if_a_node_of_0_6_ran_it_without_a_lease(
     assert site.one.up().starts() == POOL
 
 
+def test_a_stack_stays_down_while_another_node_uses_it_without_a_lease(site):
+    one, old = site.one.up().run_stacks(), site.old_peer()
+    one.shut_down()
+    old.publish(f"{disk_facts.USE}data:{wwn('sdc')}/{METADATA}")
+    assert one.up().starts() == ARRAY and not any(each["wait"] for each in one.verdicts())
+    old.publish()
+    assert one.reboot().starts() == BOTH
+
+
 def test_other_volumes_of_the_lun_and_the_probes_of_a_new_node_do_not_end_the_home(site):
     one, old = site.one.up().run_stacks(), site.old_peer()
     site.two.up()
@@ -192,6 +203,16 @@ def test_a_stack_leaves_the_note_with_its_labels_or_after_a_day_without_its_disk
     assert one.reasons() == {"its disks have been missing for a day"} and one.noted() == {}
 
 
+def test_a_first_look_that_comes_before_that_of_udev_forgets_no_stack(site):
+    one = site.one.policy(rule("enforce", "vg:vg")).up()
+    one.announce("add", thin := one.activate_thin(), "dm-0", "dm-1", "dm-2")
+    site.runner.run(one.gate.open(one.number(thin)))
+    site.pass_s(12)
+    one.crash()
+    one.udev("sdc")
+    assert one.up().noted().keys() == {GUESTS}
+
+
 def test_only_that_starts_which_udev_would_start_and_no_line_does(site):
     one = site.one.up().run_stacks()
     skipped = Volume("copy", "thin", ("pool",), 'flags = ["ACTIVATION_SKIP"]')
@@ -231,10 +252,12 @@ def test_the_store_of_one_node_starts_no_shared_stack(site, monkeypatch):
     assert one.policy(rule("enforce", "wwn-*", more="multi_attached = false")).starts() == BOTH
 
 
-def test_a_gate_that_only_records_starts_nothing(site):
+def test_a_gate_that_only_records_starts_nothing_and_forgets_nothing(site):
     site.one.up().run_stacks().shut_down()
     with pytest.raises(AssertionError, match="home-stack"):
         site.one.start(audit_only=True).ask("home-stack", unit=MIRROR)
+    site.pass_s(12)
+    assert site.one.reboot().starts() == BOTH
 
 
 class Pacemaker(NoCluster):

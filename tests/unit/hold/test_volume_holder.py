@@ -4,10 +4,11 @@
 from __future__ import annotations
 
 import pytest
-from lab_hold import THIN, rule
+from lab_hold import THIN, rule, wwn
 from lab_homes import METADATA
 
 from enforcer._hold.listing import dashed
+from enforcer.model.disk_facts import USE
 from enforcer.model.lease import Liveness
 from enforcer.model.resource import ResourceId
 from enforcer.model.volumes import WISHES
@@ -43,6 +44,14 @@ def test_a_holder_that_the_gate_would_take_over_or_evict_is_not_in_the_way(site,
     answer = told(site.one.up())
     assert ("held" in answer) is (liveness in (Liveness.LIVE, Liveness.STRANDED))
     assert ("enforcer fence confirm old" in answer.get("remedy", "")) is (liveness is Liveness.STRANDED)
+
+
+def test_a_node_that_runs_the_pool_without_a_lease_is_named_until_it_is_fenced(site):
+    site.old_peer().publish(f"{USE}data:{wwn('sdc')}/{METADATA}")
+    assert "old" in told(site.one.up())["held"]
+    site.fenced.add(("old", "old-0"))
+    del site.alive["old"]
+    assert "held" not in told(site.one)
 
 
 def test_an_external_store_decides_about_a_stranded_lease_itself(site, monkeypatch):
