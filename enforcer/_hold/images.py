@@ -168,7 +168,7 @@ class Standard:
         if tool is None or image.use is Use.UNIFIED:
             return []
         if image.use is not Use.KDUMP:
-            return [str(tool), "--force" if tool is Tool.DRACUT else "-o", str(into), image.kernel]
+            return [str(tool), *(("--force", "--quiet") if tool is Tool.DRACUT else ("-o",)), str(into), image.kernel]
         if image.path.name.startswith("initrd.img-") and tool is Tool.INITRAMFS_TOOLS:
             return [str(tool), "-d", str(self._root / _KDUMP_SETTINGS), "-o", str(into), image.kernel]
         if image.path.name.endswith("kdump.img") and self._is_installed("mkdumprd"):

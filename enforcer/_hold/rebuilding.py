@@ -18,13 +18,13 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from enforcer._hold import boot_files, images
+from enforcer._hold import boot_files, images, switch
 from enforcer._hold.images import Contents, Image, Standard, Use
 from enforcer.linux.distribution import text_of
 from enforcer.model.errors import EnforcerError
 
 Runner = Callable[[Sequence[str]], int]
-LOCK = "run/enforcer-rebuild.lock"
+LOCK = "run/enforcer/rebuild.lock"
 _HOOKS = "etc/initramfs/post-update.d"  # of the boot loaders (Debian Linux Kernel Handbook, "Initramfs hooks")
 _CRASH_KERNEL = "sys/kernel/kexec_crash_loaded"
 
@@ -62,20 +62,26 @@ class Rebuilder:
     def rebuild(self, *, with_hold: bool, asked: bool) -> Result:
         """Rebuild each image that needs it. Unless ``asked``, leave out those with an obstacle. Raises nothing."""
         result = Result()
-        with _noted(result, "an image may not be rebuilt"), self._turn():
-            for image, contents in self.needed(with_hold=with_hold):
-                may = asked or not self._standard.obstacle(image, contents, with_hold=with_hold)
-                if may and self._standard.command(image, contents, Path()):
-                    with _noted(result, f"{image.path} is not rebuilt"):
-                        self._replace(image, contents, with_hold=with_hold)
-                        result.rebuilt.append(str(image.path))
-                        with _noted(result, f"{image.path} is rebuilt, but the old one may still be used"):
-                            self._announce(image)
+        with _noted(result, "an image may not be rebuilt"):
+            if any(self.needed(with_hold=with_hold)):
+                with self._turn():
+                    self._rebuild_each(result, with_hold=with_hold, asked=asked)
         return result
+
+    def _rebuild_each(self, result: Result, *, with_hold: bool, asked: bool) -> None:
+        for image, contents in self.needed(with_hold=with_hold):
+            may = asked or not self._standard.obstacle(image, contents, with_hold=with_hold)
+            if may and self._standard.command(image, contents, Path()):
+                with _noted(result, f"{image.path} is not rebuilt"):
+                    self._replace(image, contents, with_hold=with_hold)
+                    result.rebuilt.append(str(image.path))
+                    with _noted(result, f"{image.path} is rebuilt, but the old one may still be used"):
+                        self._announce(image)
 
     @contextlib.contextmanager
     def _turn(self) -> Iterator[None]:
         """Wait for another rebuild. It may leave nothing to do."""
+        (self.root / LOCK).parent.mkdir(exist_ok=True)
         lock = os.open(self.root / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             try:
@@ -99,6 +105,8 @@ class Rebuilder:
                 raise EnforcerError(f"the new one cannot be read: {made.trouble}")
             if made.has_hold is not with_hold or self._standard.has_hold(made) is not with_hold:
                 raise EnforcerError(f"the new one {'lacks' if with_hold else 'still has'} the hold")
+            if switch.is_on(self.root) is not with_hold:
+                raise EnforcerError(f"the hold has been switched {'off' if with_hold else 'on'} meanwhile")
             boot_files.replace(new, old, self.root)
         finally:
             with contextlib.suppress(OSError):

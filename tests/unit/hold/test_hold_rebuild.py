@@ -198,6 +198,18 @@ def test_a_second_rebuild_waits_for_the_first_and_finds_nothing_to_do(node):
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
+def test_a_rebuild_that_no_hold_overtakes_leaves_the_image_without_the_hold(node):
+    before = content(node.has({LIST: "rules=''"}))
+
+    def tool(command):
+        node._tool(command)
+        switch.turn_off(node.root)
+        return 0
+
+    (failure,) = Rebuilder(node.root, tool, print).rebuild(with_hold=True, asked=False).failures
+    assert "switched off meanwhile" in failure and content(node) == before
+
+
 def removal_says(node, capsys):
     node.stop()
     package.remove_hold(node.rebuilder(), was_on=switch.turn_off(node.root))
