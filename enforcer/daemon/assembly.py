@@ -180,7 +180,16 @@ async def put_together(
     warnings = health_wiring.wire_warnings(base, core, lambda: configuration.taken.settings.store)
     hold = hold_wiring.wire(base, core, lambda: cib.last_heard)
     assert leasing.peer_uses is not None
-    homes = homes_wiring.wire(base, core, hold.look, hold.after_look, lvm.volumes.groups, in_the_way, leasing.peer_uses)
+    homes = homes_wiring.wire(
+        base,
+        core,
+        hold.look,
+        hold.after_look,
+        lambda: cib.last_heard,
+        lvm.volumes.groups,
+        in_the_way,
+        leasing.peer_uses,
+    )
     report = health_wiring.make_report(
         base, core, sections, accept, lambda: [*warnings.findings(), *hold.findings(), *cib.found]
     )

@@ -5,14 +5,18 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from enforcer.cluster.view import ClusterView, NoCluster, Use
 from enforcer.daemon.homes.stacks import HeldStack
 from enforcer.model.lease import Lease
 from enforcer.model.resource import DevNum, UseKind
 from enforcer.storage.kubelet_mounts import kubelet_mounts
+
+if TYPE_CHECKING:
+    from enforcer.cluster.manager.pacemaker_configuration import Managed
 
 PACEMAKER, PROXMOX, KUBELET = "Pacemaker", "Proxmox's HA", "the kubelet"
 _STARTERS = {
@@ -49,15 +53,17 @@ def of_ha_guests(root: Path, volumes: Collection[str]) -> set[str]:
 
 
 class Managers:
-    def __init__(self, view: ClusterView, root: Path) -> None:
-        self._view, self._root = view, root
+    """``resources()``: those of Pacemaker, as the view has read them last."""
+
+    def __init__(self, view: ClusterView, resources: Callable[[], Sequence[Managed] | None], root: Path) -> None:
+        self._view, self._resources, self._root = view, resources, root
 
     def can_ask(self, manager: str) -> bool:
         """Tell whether :meth:`of` knows a manager's configuration. Pacemaker may run without being the view."""
         return manager != PACEMAKER or not isinstance(self._view, NoCluster)
 
-    async def of(self, stack: HeldStack) -> str:
-        """Name the manager whose configuration has a stack, or return "". Raises Undecided."""
+    async def of(self, stack: HeldStack, array: str) -> str:
+        """Name the manager that has a stack, or return "". ``array``: its path if it is one. Raises Undecided."""
         if await asyncio.to_thread(of_ha_guests, self._root, stack.volumes):
             return PROXMOX
         # An objection names no resource if that is stopped. So the cluster must first be known to object to nothing.
@@ -66,7 +72,10 @@ class Managers:
         opinion = cluster if cluster.objects else await self._view.opinion(use)
         if cluster.objects or (opinion.may_pass and not opinion.resource):
             raise Undecided(f"{PACEMAKER}: {opinion.reason}")
-        return PACEMAKER if opinion.objects or opinion.resource else ""
+        # The configuration names no members, so the view cannot know an array that is stopped.
+        paths = {array, array.replace("/md/", "/md")}
+        has_array = any(each.is_pool and not paths.isdisjoint(each.devices) for each in self._resources() or ())
+        return PACEMAKER if opinion.objects or opinion.resource or has_array else ""
 
     def of_pods(self) -> set[DevNum]:
         """List the devices that a driver has brought for the kubelet. It expects a local volume to be there."""

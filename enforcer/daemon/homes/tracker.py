@@ -150,7 +150,7 @@ class Tracker:
             home, leases = before or Home(stack.name, stack.unit), self._leases_of(stack, devices)
             token = max((lease.token for lease in leases), default=0)
             if leases and (not ranks.is_older_than_lease(leases) or self._is_open(devices)):
-                if token != home.token or home.rank <= OPEN:
+                if token != home.token or home.rank < max(token, OPEN + 1):
                     home = home._replace(rank=max(home.rank, self._peers_now().rank_above(stack, token)))
             elif not leases and home.rank == IDLE and self._is_open(devices):
                 home = home._replace(rank=OPEN)
@@ -185,7 +185,7 @@ class Tracker:
             self._configured[key] = KUBELET
             return
         with contextlib.suppress(Undecided):
-            self._configured[key] = await self._managers.of(stack)
+            self._configured[key] = await self._managers.of(stack, stack.device)
 
     async def _note_users(self, *, again: bool) -> None:
         """``again`` asks also whether the known users may still wait."""

@@ -91,7 +91,7 @@ class Verdicts:
         if denied := self._client.may_not_ask({each.lun for each in stack.disks}):
             return Verdict(denied.reason)
         try:
-            if manager := await self._managers.of(stack):
+            if manager := await self._managers.of(stack, home.device):
                 tracker.change(key, home._replace(manager=manager))
                 return Verdict(f"{manager} manages it")
             return await self._by_store(stack, home, await seen.now())

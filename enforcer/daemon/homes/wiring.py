@@ -4,8 +4,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from enforcer.daemon._hold.looks import Look
 from enforcer.daemon.core import Base, Core
@@ -20,6 +21,9 @@ from enforcer.workflow.leasing._peer_uses import PeerUses
 from enforcer.workflow.leasing.in_the_way import InTheWay
 from enforcer.workflow.volumes.groups import Groups
 
+if TYPE_CHECKING:
+    from enforcer.cluster.manager.pacemaker_configuration import Managed
+
 
 @dataclass(frozen=True, kw_only=True)
 class Homes(Feature):
@@ -31,13 +35,14 @@ def wire(
     core: Core,
     look_again: Callable[[], Awaitable[None]],
     after_look: Callable[[Callable[[Look], Awaitable[None]]], None],
+    resources: Callable[[], Sequence[Managed] | None],
     groups: Groups,
     in_the_way: InTheWay,
     peers: PeerUses,
 ) -> Homes:
     """``look_again`` and ``after_look`` are those of the hold."""
     root = base.start.root
-    managers = Managers(core.view, root)
+    managers = Managers(core.view, resources, root)
     tracker = Tracker(root, base.me, core.devices, core.leases, lambda: peers.records, managers, Users(root))
     verdicts = Verdicts(tracker, core.client, base.store_state, peers, managers, look_again)
     holders = Holders(core.client, core.devices, base.policy, groups, base.volume_maps, in_the_way, peers)

@@ -8,6 +8,7 @@ from lab_hold import THIN, rule, wwn
 from lab_homes import METADATA, MIRROR
 
 from enforcer._next_boot import homes
+from enforcer.cluster.manager.pacemaker_configuration import Managed
 from enforcer.cluster.view import NoCluster, Opinion, Stance
 from enforcer.daemon import assembly
 from enforcer.daemon.homes import users
@@ -283,6 +284,19 @@ def test_pacemaker_is_asked_at_boot_because_its_resource_may_be_newer_than_the_n
     assert one.starts() == ARRAY and one.noted()[GUESTS].manager == "Pacemaker"
     view.has_group = False
     assert one.run_stacks().reboot().starts() == BOTH
+
+
+def test_an_array_whose_resource_is_stopped_is_known_by_its_path(site, monkeypatch):
+    def view(*arguments):
+        arguments[-1]([Managed("raid", (path,), agent="mdraid")])
+        return Pacemaker()
+
+    one = site.one.up().run_stacks()
+    monkeypatch.setattr(assembly, "make_view", view)
+    path = "/dev/md/other"
+    assert one.reboot().starts() == BOTH
+    path = "/dev/md/books"
+    assert one.reboot().starts() == POOL
 
 
 @pytest.mark.parametrize("unit", ["pacemaker.service", "kubelet.service", "cri-containerd-1f.scope", "ssh.service"])
