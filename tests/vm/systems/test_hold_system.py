@@ -86,7 +86,7 @@ def diagnosis(request, site):
 
 
 def set_up(site):
-    """Switch the hold on while the root is on a local disk. The initramfs is from before that."""
+    """Start the daemon, and so the hold, while the root is on a local disk. The initramfs is from before that."""
     (node,) = site.nodes
     for path, text in FILES.items():
         node.put(path, text)
@@ -94,8 +94,7 @@ def set_up(site):
     site.rebuild(node, "initramfs-tools")
     store = f'[store]\nkind = "etcd"\ncluster = "lab"\nendpoints = {json.dumps(site.lab.etcd_urls)}\n'
     node.put("/etc/enforcer/enforcer.toml", store)
-    site.sh(node, "systemctl enable --now enforcerd; until test -e /var/lib/enforcer/seen.json; do sleep 1; done")
-    site.turn_hold_on(node)
+    site.sh(node, "systemctl enable --now enforcerd; until test -e /etc/udev/enforcer-hold.conf; do sleep 1; done")
     site.switch_off(node)
     subprocess.run(["sh", "-ec", MOVE_ROOT, "sh", ROOT.image], cwd=site.lab.workdir, check=True)
 
@@ -117,7 +116,7 @@ def test_an_initramfs_from_before_the_hold_boots_a_root_that_is_newer_than_the_l
     (node,) = site.nodes
     assert boot(site) == "running"
     site.sh(node, f"{MOUNTED}; lvcreate -y -n flat -L 8m own; lvcreate -y -n data -V 16m -L 32m -T own/pool")
-    assert all(site.initramfs in message for message in await_findings(site, {"new", "own"}).values())
+    assert "own/data" in await_findings(site, {site.initramfs})[site.initramfs]
 
 
 @pytest.mark.parametrize(("tool", "switches"), [("initramfs-tools", ""), ("dracut", "rd.lvm.lv=own/root rd.auto=1")])
