@@ -202,7 +202,6 @@ def remove() -> None:
         _end_enforcement()
     if had_hold := switch.turn_off(Path("/")):
         _say("the hold is off: from the next boot on, udev starts every stack that this node sees")
-    Path("/", note.FILE).unlink(missing_ok=True)  # the daemon writes it when it stops
     for sentence in seal.clear_all(Path("/")):
         _say(for_terminal(sentence, 4096))
     _leave_kubernetes(settings.for_repair())
@@ -219,6 +218,7 @@ def remove() -> None:
     with contextlib.suppress(OSError):
         for sentence in (*ungated.dangers(), *left_in_fstab(generator.read())):
             _say(sentence)
+    Path("/", note.FILE).unlink(missing_ok=True)  # the daemon writes it when it stops
     with contextlib.suppress(OSError):
         for link in sorted(_ENABLED.glob("enforcer-zfs-import@*.service")):
             link.unlink()

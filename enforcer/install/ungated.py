@@ -6,10 +6,11 @@ It is part of the generator's early copy (see ``generator.py``).
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from enforcer._next_boot import tables
+from enforcer._next_boot import note, tables
 from enforcer._next_boot.tables import LONGEST_UNIT, Bond, Line, unit_name
 from enforcer.install.drop_ins import drop_in, mask
 
@@ -22,6 +23,7 @@ _BY_HAND = "Bring it up by hand only if no other node uses it"
 def dangers(etc: Path = ETC) -> list[str]:
     """Warn of each line of this machine that is unsafe without the gate, in the journal's words. Raises OSError."""
     lines = [*tables.read(etc / "fstab"), *tables.read_crypttab(etc / "crypttab")]
+    lines = note.adopt(lines, note.read(etc.parent), sys.prefix, unknown_too=False)
     return [] if _is_alone(etc) else [_danger(line) for line in trusting(lines)]
 
 

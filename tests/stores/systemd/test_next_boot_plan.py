@@ -13,6 +13,7 @@ from enforcer._next_boot import note, tables
 from enforcer._next_boot.check import Site, early_uses
 from enforcer._next_boot.note import LEASED, LOCAL, MANAGED, Note
 from enforcer.daemon._hold import services
+from enforcer.install import ungated
 from enforcer.model.resource import Device, DevNum
 
 DISK = Device(DevNum(8, 240), "sdx", (), ("/dev/sdx", "wwn-0x5000c50015ea71ac"))
@@ -122,6 +123,8 @@ def test_without_the_gate_a_leased_line_is_left_out_and_one_that_the_note_does_n
     with installed() as node:
         noting(node, {"/dev/sdx": LEASED}).boot("/dev/sdx /srv/db ext4\n/dev/sdz /new ext4", "enforcer=off")
         assert MOUNT not in started(node) and node.is_local("new.mount") and "leaves the line out" in node.said
+        (at_removal,) = ungated.dangers(node.top / "etc")
+        assert "/srv/db" in at_removal
 
 
 @pytest.mark.parametrize(
