@@ -253,6 +253,16 @@ def test_the_boot_of_a_new_node_is_checked_once_its_settings_name_etcd(site: Sit
     assert [name[:6] for name, text in site.files().items() if 'mode = "audit"' in text] == ["node-2"]
 
 
+def test_a_new_node_gets_the_hold_into_its_images_once_its_own_policy_enforces(site: Site) -> None:
+    site.leave_cluster("node-2")
+    assert site.play(policy=["10-site.toml"], enforce=True)
+    steps = re.findall(
+        "^node-2 enforcer policy (check --json|reload)", (site.place / "calls").read_text(), re.MULTILINE
+    )
+    assert steps == ["check --json", "reload"]
+    assert site.ran("enforcer policy reload") == ["node-2"]
+
+
 def test_check_mode_edits_no_fstab_and_adds_no_rule(site: Site) -> None:
     site.tell("node-1", findings=fault("policy-audit"))
     site.answer("node-1", "policy show", rules=[])
@@ -274,10 +284,11 @@ def test_fstab_is_edited_on_request_before_the_new_policy_is_checked(site: Site)
         assert line in site.output
 
 
-def test_without_its_variable_the_hold_is_only_offered(site: Site) -> None:
+def test_without_its_variable_a_rebuild_counts_as_a_change_and_a_failed_one_only_shows_its_finding(site: Site) -> None:
     site.tell("node-1", findings=fault("boot-starts-stack", severity="warning", remedy="run it"))
+    site.answer("node-1", "policy promote", files=[], rebuilt=["/boot/initrd.img-6.12"])
     assert site.play("--limit=node-1", enforce=True) and site.ran(".*hold") == []
-    assert "run it; or set mount_enforcer_hold" in site.output
+    assert "run it" in site.output and "rebuilt: /boot/initrd.img-6.12" in site.output and "changed=1" in site.output
 
 
 def test_the_hold_follows_fstab_and_the_promotion_and_counts_as_a_change_only_if_it_says_so(site: Site) -> None:

@@ -51,5 +51,12 @@
     - name: Update the files again
       ansible.builtin.include_tasks: update.yml
 
+    # On every other way, setup or the promotion does that. A rebuild that fails leaves a finding.
+    - name: Bring the hold into each initramfs
+      ansible.builtin.command:
+        argv: ["{{ _mount_enforcer_program }}", policy, reload, --json]
+      register: _mount_enforcer_reloaded
+      changed_when: ((_mount_enforcer_reloaded.stdout or '{}') | from_json).rebuilt | default([]) | length > 0
+
 - name: Enforce, and report what needs attention
   ansible.builtin.import_tasks: enforce.yml

@@ -17,7 +17,8 @@
       ansible.builtin.command:
         argv: ["{{ _mount_enforcer_program }}", policy, promote, --all, --json]
       register: _mount_enforcer_promoted
-      changed_when: ((_mount_enforcer_promoted.stdout or '{}') | from_json).files | default([]) | length > 0
+      changed_when: ((_mount_enforcer_promoted.stdout or '{}') | from_json) | dict2items
+        | selectattr('key', 'in', ['files', 'rebuilt']) | selectattr('value') | list | length > 0
       # A later task fails, so that each node first shows what it has done.
       failed_when: false
       when: not ansible_check_mode and not _mount_enforcer_is_early
@@ -53,7 +54,7 @@
           {%- set done = _mount_enforcer_promoted.stdout | from_json -%}
           {%- set lines = [] -%}
           {%- for key, words in [('promoted', 'promoted'), ('removed', 'removed, because its disks look local'),
-                                 ('added', 'added'), ('files', 'changed'), ('warnings', 'warning')] -%}
+                                 ('added', 'added'), ('files', 'changed'), ('rebuilt', 'rebuilt'), ('warnings', 'warning')] -%}
           {%-   set _ = lines.extend(done.get(key, []) | map('regex_replace', '^', words ~ ': ')) -%}
           {%- endfor -%}
           {%- for each in done.get('skipped', []) -%}
@@ -81,11 +82,11 @@
         and 'audit' in (_mount_enforcer_shown.stdout | from_json).rules | map(attribute='mode')
       when: ansible_check_mode and not _mount_enforcer_is_early
 
-- name: Keep the boot from starting stacks
+- name: Switch the hold on, also where it was switched off
   ansible.builtin.include_tasks: hold.yml
   when: _mount_enforcer_given.hold and _mount_enforcer_may_hold
 
-- name: Report that the hold is not on yet
+- name: Report that mount_enforcer_hold waits
   ansible.builtin.debug:
     msg: mount_enforcer_hold takes effect once this node enforces.
   when: _mount_enforcer_given.hold and not _mount_enforcer_may_hold

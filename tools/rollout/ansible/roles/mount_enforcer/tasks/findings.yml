@@ -41,8 +41,7 @@
   ansible.builtin.debug:
     msg: >-
       {{ item.severity }}: {{ item.message }};
-      {{ item.remedy ~ ('; or set mount_enforcer_add_luns' if item.code == 'lun-without-rule' and not _mount_enforcer_given.policy else '')
-         ~ ('; or set mount_enforcer_hold' if item.code == 'boot-starts-stack' and not _mount_enforcer_given.hold else '') }}
+      {{ item.remedy ~ ('; or set mount_enforcer_add_luns' if item.code == 'lun-without-rule' and not _mount_enforcer_given.policy else '') }}
   loop: "{{ (_mount_enforcer_again.results[0].stdout | default(_mount_enforcer_status.stdout) | from_json).findings | rejectattr('accepted') | list }}"
   loop_control:
     label: "{{ item.code }}"
