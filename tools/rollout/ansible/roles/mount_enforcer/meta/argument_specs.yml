@@ -83,6 +83,6 @@ argument_specs:
         type: raw
         default: false
       mount_enforcer_hold:
-        description: Whether to switch the hold on also after setup --no-hold, and to fail unless it covers every stack. The hold needs no variable, and false does not switch it off.
+        description: Whether to end a setup --no-hold, and to fail unless the hold covers every stack. False does not switch the hold off.
         type: raw
         default: false
