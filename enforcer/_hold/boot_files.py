@@ -13,8 +13,8 @@ _FIFREEZE, _FITHAW = 0xC0045877, 0xC0045878
 _NO_FREEZE = (errno.EOPNOTSUPP, errno.EBUSY, errno.EPERM)  # FAT; frozen by somebody else; in a container
 
 
-def replace(new: Path, old: Path, root: Path) -> None:
-    """``root``: the top of the system that boots from the file. Raises OSError."""
+def replace(new: Path, old: Path, root: Path, *, for_loader: bool = True) -> None:
+    """``root``: the top of the system that boots from it. ``for_loader``: a boot loader reads it. Raises OSError."""
     with new.open("rb") as file:
         try:
             os.fsync(file.fileno())
@@ -26,7 +26,7 @@ def replace(new: Path, old: Path, root: Path) -> None:
         os.fsync(directory)
         # Like dracut, never freeze the root filesystem. A subvolume of it has no major number.
         device = os.fstat(directory).st_dev
-        if os.major(device) and device != root.stat().st_dev:
+        if for_loader and os.major(device) and device != root.stat().st_dev:
             _empty_journal(directory)
     except OSError as error:  # an error of a descriptor names no file
         said = f"{error.strerror}, so the new file may not be on the disk: check that before a reboot"

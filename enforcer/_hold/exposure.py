@@ -54,6 +54,10 @@ class Exposure:
         of_images = (self._started(x.stage, stack, volumes) for _, x in self._images() if x.stage)
         return self._started(self.real_root, stack, volumes) or next(filter(None, of_images), "")
 
+    def udev_would_start(self, stack: Stack, volumes: list[Volume]) -> str:
+        """Do the same by the real root's settings alone, which are those that an administrator edits."""
+        return self._started(self.real_root, stack, volumes)
+
     def _images(self) -> Iterator[tuple[Image, Contents]]:
         return ((image, images.read(image, self._scratch)) for image in images.find(self._root))
 
@@ -66,6 +70,9 @@ class Exposure:
                     started = [what for each in stacks if (what := self._started(stage, each, each.active))]
                     said += f", so the next boot may start {some(started) or 'a stack that another node creates'}"
                 yield finding(CODE, str(image.path), said, self._standard.obstacle(image, contents) or COMMAND)
+            elif self._standard.marker(image).exists():
+                said = f"the initramfs {image.path} is rebuilt, but the boot loader or kdump may still have the old one"
+                yield finding(CODE, str(image.path), said, COMMAND)
 
     def _against(self, stack: Stack, *, is_on: bool) -> Iterator[Finding]:
         def found(message: str, remedy: str) -> Finding:

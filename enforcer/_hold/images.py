@@ -51,7 +51,10 @@ _DRACUT_MODULES = "usr/lib/dracut/modules.txt"
 _SQUASHED = ("squash-root.img", "squashfs-root.img", "erofs-root.img")
 _OWN_FILES = (SCRIPT, IN_IMAGE, LIST, _OF_INITRAMFS_TOOLS, _DRACUT_MODULES)
 _WANTED = re.compile("|".join((stages.FILES, *_OWN_FILES)))
-_ONLY_NAMED = re.compile("|".join(_SQUASHED))
+_DRIVER = re.compile(r".*/modules/.*/([^/]+)\.ko(?:\.\w+)?")
+_ONLY_NAMED = re.compile("|".join((*_SQUASHED, _DRIVER.pattern)))
+_FOR_STORAGE = re.compile(rb"btrfs|clevis|crypt|dmraid|fcoe|iscsi|lvm|mdraid|multipath|nbd|nfs|nvmf|zfs")
+_UNANNOUNCED = "var/lib/enforcer/unannounced"
 _KDUMP_SETTINGS = "var/lib/kdump/initramfs-tools"  # the kernel hook of kdump-tools writes them
 _UPDATE_SETTINGS = "etc/initramfs-tools/update-initramfs.conf"
 _OWN_TOOL = "rebuild it with the tool that has made it"
@@ -74,6 +77,8 @@ class Contents:
     script: bytes | None = None
     system: Names | None = None
     squashed_ns: int = 0  # when it was built, if its files lie in a filesystem that is not read here
+    drivers: frozenset[str] = frozenset()  # as /proc/modules names them
+    modules: frozenset[str] = frozenset()  # those of dracut that find a root
 
 
 def find(root: Path) -> list[Image]:
@@ -102,6 +107,9 @@ def _read(image: Image, host: str, scratch: Path | None, _version: tuple[int, ..
         files = initramfs.read(image.path, _WANTED, _ONLY_NAMED, is_unified=image.use is Use.UNIFIED)
     except BadImage as error:
         return Contents(str(error))
+    drivers = frozenset(found[1].replace("-", "_") for path in files if (found := _DRIVER.fullmatch(path)))
+    files = {path: data for path, data in files.items() if not _DRIVER.fullmatch(path)}
+    modules = frozenset(map(os.fsdecode, filter(_FOR_STORAGE.fullmatch, files.get(_DRACUT_MODULES, b"").split())))
     with tempfile.TemporaryDirectory(dir=scratch) as place:
         for path, data in files.items():
             file = Path(place, path)
@@ -110,10 +118,11 @@ def _read(image: Image, host: str, scratch: Path | None, _version: tuple[int, ..
         stage = stages.of_root(Path(place), host, str(image.path))
     if not files.keys().isdisjoint(_SQUASHED):  # as kdump's image on Red Hat
         has_hold = b"enforcer-hold" in files.get(_DRACUT_MODULES, b"").split()
-        return Contents("", stage, Tool.DRACUT, has_hold, squashed_ns=image.path.stat().st_mtime_ns)
+        return Contents("", stage, Tool.DRACUT, has_hold, squashed_ns=image.path.stat().st_mtime_ns, modules=modules)
     tool = Tool.DRACUT if stage.dracut is not None else Tool.INITRAMFS_TOOLS if _OF_INITRAMFS_TOOLS in files else None
     system = system_stacks.parse(os.fsdecode(files[IN_IMAGE])) if IN_IMAGE in files else None
-    return Contents("", stage, tool, IN_IMAGE in files or LIST in files, files.get(SCRIPT), system)
+    has_hold = IN_IMAGE in files or LIST in files
+    return Contents("", stage, tool, has_hold, files.get(SCRIPT), system, drivers=drivers, modules=modules)
 
 
 class Standard:
@@ -145,6 +154,18 @@ class Standard:
         if listed is not None and (new := [x for x in self._system or () if not system_stacks.include(listed, x)]):
             return f"would hold back a new stack of the system ({some(sorted(new))})"
         return ""
+
+    def lost(self, old: Contents, new: Contents) -> list[str]:
+        """Name what a new image lacks, although the old one may boot only by it.
+
+        An image may have been built with options, or with a driver that its kernel no longer has.
+        """
+        loaded = {line.partition(" ")[0] for line in text_of(self._root / "proc/modules").splitlines()}
+        return sorted((old.modules - new.modules) | ((old.drivers - new.drivers) & loaded))
+
+    def marker(self, image: Image) -> Path:
+        """Name the file that exists from the replacement of an image until its copies are updated too."""
+        return self._root / f"{_UNANNOUNCED}.{image.use.name.lower()}.{image.kernel}"
 
     def obstacle(self, image: Image, contents: Contents, *, with_hold: bool = True) -> str:
         """Return the remedy for an image that must not be rebuilt unasked, or ""."""

@@ -20,8 +20,10 @@ from pathlib import Path
 
 from enforcer._hold import boot_files, images, switch
 from enforcer._hold.images import Contents, Image, Standard, Use
+from enforcer._hold.listing import COMMAND
 from enforcer.linux.distribution import text_of
 from enforcer.model.errors import EnforcerError
+from enforcer.model.findings import some
 
 Runner = Callable[[Sequence[str]], int]
 LOCK = "run/enforcer/rebuild.lock"
@@ -56,8 +58,11 @@ class Rebuilder:
         """Yield the images that are not as wanted. Each is read when its turn comes. Raises OSError."""
         for image in images.find(self.root):
             contents = images.read(image)
-            if self._standard.flaw(contents) if with_hold else contents.has_hold:
+            if self._is_wrong(contents, with_hold=with_hold) or self._standard.marker(image).exists():
                 yield image, contents
+
+    def _is_wrong(self, contents: Contents, *, with_hold: bool) -> bool:
+        return bool(self._standard.flaw(contents)) if with_hold else contents.has_hold
 
     def rebuild(self, *, with_hold: bool, asked: bool) -> Result:
         """Rebuild each image that needs it. Unless ``asked``, leave out those with an obstacle. Raises nothing."""
@@ -71,12 +76,18 @@ class Rebuilder:
     def _rebuild_each(self, result: Result, *, with_hold: bool, asked: bool) -> None:
         for image, contents in self.needed(with_hold=with_hold):
             may = asked or not self._standard.obstacle(image, contents, with_hold=with_hold)
-            if may and self._standard.command(image, contents, Path()):
+            if (
+                may
+                and self._is_wrong(contents, with_hold=with_hold)
+                and self._standard.command(image, contents, Path())
+            ):
                 with _noted(result, f"{image.path} is not rebuilt"):
-                    self._replace(image, contents, with_hold=with_hold)
+                    self._replace(image, contents, with_hold=with_hold, asked=asked)
                     result.rebuilt.append(str(image.path))
-                    with _noted(result, f"{image.path} is rebuilt, but the old one may still be used"):
-                        self._announce(image)
+            if self._standard.marker(image).exists():
+                with _noted(result, f"{image.path} is rebuilt, but the old one may still be used"):
+                    self._announce(image)
+                    self._standard.marker(image).unlink()
 
     @contextlib.contextmanager
     def _turn(self) -> Iterator[None]:
@@ -93,7 +104,7 @@ class Rebuilder:
         finally:
             os.close(lock)
 
-    def _replace(self, image: Image, contents: Contents, *, with_hold: bool) -> None:
+    def _replace(self, image: Image, contents: Contents, *, with_hold: bool, asked: bool) -> None:
         old = image.path.resolve()
         for left in old.parent.glob(f".{glob.escape(old.name)}*.new"):  # of a run that was killed
             left.unlink()
@@ -105,9 +116,14 @@ class Rebuilder:
                 raise EnforcerError(f"the new one cannot be read: {made.trouble}")
             if made.has_hold is not with_hold or self._standard.has_hold(made) is not with_hold:
                 raise EnforcerError(f"the new one {'lacks' if with_hold else 'still has'} the hold")
+            if not asked and (lost := self._standard.lost(contents, made)):
+                said = f"the new one lacks {some(lost)}; if no boot needs that, run: {COMMAND}"
+                raise EnforcerError(said if with_hold else f"the new one lacks {some(lost)}")
             if switch.is_on(self.root) is not with_hold:
                 raise EnforcerError(f"the hold has been switched {'off' if with_hold else 'on'} meanwhile")
-            boot_files.replace(new, old, self.root)
+            self._standard.marker(image).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self._standard.marker(image).touch()
+            boot_files.replace(new, old, self.root, for_loader=image.use is not Use.KDUMP)
         finally:
             with contextlib.suppress(OSError):
                 new.unlink()

@@ -146,6 +146,26 @@ def test_the_boot_loaders_hooks_get_the_new_image_under_its_name(node, in_image)
     assert node.found() == [] and len([*(node.root / copy).parent.iterdir()]) == 1
 
 
+@pytest.mark.parametrize(
+    ("old", "lost"),
+    [
+        ({"usr/lib/modules/6.12/extra/zfs.ko.xz": ""}, "zfs"),
+        ({"usr/lib/dracut/modules.txt": "multipath\n"}, "multipath"),
+    ],
+)
+def test_an_image_that_would_lose_what_finds_the_root_is_replaced_only_on_request(node, old, lost):
+    node.has({"proc/modules": "zfs 1 0\n"}).build({"usr/lib/modules/6.12/kernel/floppy.ko": "", **old})
+    before = content(node)
+    assert f"lacks {lost};" in reload(node)["warnings"][0] and content(node) == before and node.found()
+    assert node.run("setup", "--hold").code == 0 and node.found() == []
+
+
+def test_a_failed_hook_is_a_finding_until_a_reload_has_run_it_again(node):
+    (node.has({HOOK: f"#!/bin/sh\ntest -e {node.root}/mended\n"}).root / HOOK).chmod(0o755)
+    assert reload(node)["rebuilt"] and node.found() == [(safe_boot.CODE, str(node.root / IMAGE))]
+    assert not reload(node.has({"mended": ""}))["rebuilt"] and node.found() == []
+
+
 def test_a_hook_that_fails_is_a_warning(node):
     node.has({HOOK: "#!/bin/sh\nexit 1\n"})
     (node.root / HOOK).chmod(0o755)
