@@ -121,6 +121,11 @@ def test_the_list_has_each_layer_below_the_root_and_what_the_search_needs(machin
     ]
 
 
+def test_a_group_may_have_a_name_that_lvm_reserves_for_the_parts_of_a_volume(machine):
+    machine.mount(f"/dev/{machine.volume('vg_mlogin01-root', machine.device('sda'))}")
+    assert "lv vg_mlogin01/root" in machine.run("list").stdout.splitlines()
+
+
 def test_a_renamed_snapshot_is_found_by_its_number_and_brings_its_origin_and_an_array_its_container(machine):
     machine.array("md127", OUTER)
     array = machine.array("md126", OWN, container="MD_CONTAINER=/dev/md127")
