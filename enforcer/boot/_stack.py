@@ -98,11 +98,14 @@ class Stack:
         for layer in (each for each in layers.from_json(found) if each not in self._started):
             if (commands := self._commands.commands([layer])) is None:
                 return for_terminal(f"the disks of the {layer}")
-            told = self._ask_for_holder(layer) if layer.kind == VOLUME and not layer.is_plain else {}
+            has_parts = layer.kind == VOLUME and not layer.is_plain
+            told = self._ask_for_holder(layer) if has_parts else {}
             if text(told, "held"):
                 raise _Held(layer, told)
             self._commands.run(f"the {layer}", commands)
             self._started.add(layer)
+            if has_parts and not told:  # nothing else would start the other volumes of its pool
+                told = self._ask_for_holder(layer)
             self._start_siblings(layer, layers.from_json(told.get("siblings", ())))
         return ""
 

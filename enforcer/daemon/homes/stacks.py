@@ -112,7 +112,7 @@ class Stacks:
             disks=disks,
             resources=disks,
             own_luns=self._filled(disks),
-            layers=(layer,) if self._exposure.would_start(stack, []) else (),
+            layers=(layer,) if self._exposure.udev_would_start(stack, []) else (),
             has_line=uuid in self._of_lines,
             device=self._path_of_array(stack),
         )
@@ -128,7 +128,7 @@ class Stacks:
         shared = {label for each in others for label in each.disks()}
         disks = self._disks(dev for dev, label in labels.items() if label in used or base is None)
         named = {f"{group.name}/{each.name}": each for each in tied}
-        starting = (item for item in named.items() if self._exposure.would_start(stack, [item[1]]))
+        starting = (item for item in named.items() if self._exposure.udev_would_start(stack, [item[1]]))
         return HeldStack(
             key=_key(group.uuid + (base.uuid if base else "")),
             unit=group.uuid,

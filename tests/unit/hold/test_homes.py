@@ -215,7 +215,7 @@ def test_a_first_look_that_comes_before_that_of_udev_forgets_no_stack(site):
 
 
 def test_only_that_starts_which_udev_would_start_and_no_line_does(site):
-    one = site.one.up().run_stacks()
+    one = site.one.build().up().run_stacks()  # the image would start all, but the settings are not its own
     skipped = Volume("copy", "thin", ("pool",), 'flags = ["ACTIVATION_SKIP"]')
     one.group("sdc", (*THIN, skipped, Volume("new", "thin", ("pool",))))
     with one.having({"etc/mdadm/mdadm.conf": "AUTO -all\n"}):
