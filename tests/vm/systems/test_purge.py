@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The package of ``make deb`` on two Debian 13 nodes without the checkout, from its installation to its purge.
 
-The cases run in their order. The standby runs Debian's own update-initramfs, and boots from what that has made.
+The cases run in their order. The standby runs Debian's own mkinitramfs, and boots from what that has made.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def site(request, tmp_path_factory):
         made.sh(one, f"{setup} --new")
         made.sh(two, setup)
         pace.until(120, lambda: "node-2" in made.sh(one, "enforcer node list"), "node-1 does not see node-2")
-        made.on_all(lambda node: made.sh(node, "enforcer policy promote --all"))
+        made.on_all(lambda node: made.sh(node, "enforcer policy promote --all"))  # this rebuilds the standby's image
         yield made
 
 
@@ -51,8 +51,7 @@ def traces(site, node):
 
 def test_a_standby_reboots_without_a_write_is_refused_and_takes_over(site):
     one, two = site.nodes
-    assert "running: update-initramfs" in site.sh(two, "enforcer setup --hold --yes")
-    assert any(path.endswith("enforcer-hold.conf") for path in traces(site, two))
+    assert any(path.endswith("etc/enforcer-system") for path in traces(site, two))
     two.initramfs.write_bytes(real_initramfs.with_agent(site.lab.kernel, two.get(site.initramfs)))
     site.switch_off(two)
     with site.writes_of(two) as written:
@@ -66,5 +65,8 @@ def test_a_standby_reboots_without_a_write_is_refused_and_takes_over(site):
 
 def test_the_purge_leaves_no_trace_in_the_initramfs(site):
     _, two = site.nodes
-    site.sh(two, "umount /mnt; vgchange -an vg; enforcer drain; dpkg -P mount-enforcer")
+    site.sh(
+        two, "umount /mnt; vgchange -an vg; enforcer drain; touch /etc/udev/enforcer-hold.off; dpkg -P mount-enforcer"
+    )
     assert traces(site, two) == []
+    assert site.sh(two, "find /etc/udev -name '*enforcer*'") == ""
