@@ -57,11 +57,10 @@ class Machine:
     def volume(self, name, *below, uuid=""):
         return self.map(name, f"LVM-{'g' * 32}{'v' * 32}", *below, uuid=uuid)
 
-    def array(self, name, uuid, *below, container=""):
+    def array(self, name, uuid, *below, detail=""):
         self.has({f"sys/devices/{self.device(name, *below)}/md/level": ""})
         self.link(f"dev/disk/by-id/md-uuid-{uuid}", f"dev/{name}")
-        self.answers(f"mdadm --detail --export /dev/{name}", f"MD_UUID={uuid}\n{container}")
-        self.answers(f"mdadm --detail --brief /dev/{name}", f"ARRAY /dev/{name} UUID={uuid}")
+        self.answers(f"mdadm --detail --export /dev/{name}", f"MD_UUID={uuid}\n{detail}")
         return name
 
     def mount(self, source, place="/", kind="ext4", number="0:99"):
@@ -101,7 +100,7 @@ def image(request, machine):
 
 
 def test_the_list_has_each_layer_below_the_root_and_what_the_search_needs(machine):
-    array = machine.array("md0", OWN, machine.map("mpatha", "mpath-1", machine.device("sda")))
+    array = machine.array("md0", OWN, machine.map("mpatha", "mpath-1", machine.device("sda")), detail="MD_DEVNAME=own")
     cached = machine.device(
         "bcache0", machine.device("md0p1", part_of=array, uuid="B"), machine.device("sdb", uuid="C")
     )
@@ -115,7 +114,7 @@ def test_the_list_has_each_layer_below_the_root_and_what_the_search_needs(machin
         "luks L",
         "lv my-vg/the-root",
         f"md {OWN}",
-        f"name {OWN} /dev/md0",
+        f"name {OWN} /dev/md/own",
         "root R",
         "volume vvvvvv-vvvv-vvvv-vvvv-vvvv-vvvv-vvvvvv",
     ]
@@ -128,7 +127,7 @@ def test_a_group_may_have_a_name_that_lvm_reserves_for_the_parts_of_a_volume(mac
 
 def test_a_renamed_snapshot_is_found_by_its_number_and_brings_its_origin_and_an_array_its_container(machine):
     machine.array("md127", OUTER)
-    array = machine.array("md126", OWN, container="MD_CONTAINER=/dev/md127")
+    array = machine.array("md126", OWN, detail="MD_CONTAINER=/dev/md127")
     machine.link(
         "sys/dev/block/254:1", f"sys/devices/{machine.volume('vg-new', machine.volume('vg-root-real', array))}"
     )

@@ -159,6 +159,7 @@ def test_luks_on_lvm_on_md_on_multipath_and_an_early_line_on_a_container(site):
     early_line = r"LABEL=early /srv ext4 x-initrd.mount\n"
     listed = copy_root(site, f"mount /dev/mapper/luks-{LUKS} /mnt", early_line)
     assert kinds(listed) == ["luks", "deep/root", "md", "md", "md"]
+    assert "/dev/md/deep" in listed[real_initramfs.LAST_LIST]  # a line of fstab may need that name
     site.rebuild(node, "dracut", DRACUT | listed)
     boot(site, f"/dev/mapper/luks-{LUKS}", "rd.auto=1 eager")
     site.sh(node, "mountpoint /srv; until [ $(systemctl is-active eager) = inactive ]; do sleep 1; done; ls /run/eager")
