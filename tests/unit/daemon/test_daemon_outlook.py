@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from enforcer.cluster.view import NoCluster, Opinion, Stance
 from enforcer.daemon.preparing.outlook import Outlook
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.policy import parse
@@ -24,16 +25,22 @@ AWAY = StoreState("no answer", adopted=True)
 GUARDED = Guarding(True)
 
 
+class Silent(NoCluster):
+    async def opinion(self, use):
+        return Opinion(Stance.OBJECTS, "no quorum")
+
+
 def rule(name: str, mode: str, device: str = "wwn-*", more: str = 'on = ["mount"]') -> str:
     return f'[[rule]]\nid = "{name}"\nmode = "{mode}"\nmatch = {{ device = ["{device}"] }}\n{more}\n'
 
 
-def ask(place: Path, rules: str, store: StoreState, guarding: Guarding | None, device: str = "/dev/null"):
+def ask(place: Path, rules: str, store: StoreState, guarding: Guarding | None, device: str = "/dev/null", **more):
     (place / "10-site.toml").write_text(rules)
     policy = CurrentPolicy(parse.load([str(place)]))
     known = {NULL: Known(DISK, guarding, Facts())} if guarding else {}
-    outlook = Outlook(policy, Preparation(policy, None, None, None), store, lambda: known)
-    return asyncio.run(outlook.answer({"source": device, "device": device, "target": "/srv/db", "pid": os.getpid()}))
+    outlook = Outlook(policy, Preparation(policy, None, None, None), store, Silent(), lambda: known)
+    request = {"source": device, "device": device, "target": "/srv/db", "pid": os.getpid(), **more}
+    return asyncio.run(outlook.answer(request))
 
 
 @pytest.mark.parametrize(
@@ -66,3 +73,11 @@ def test_a_rule_against_raw_writes_is_named(tmp_path: Path) -> None:
     raw = rule("raw", "enforce", more='on = ["write-open"]\nverdict = "deny"')
     assert ask(tmp_path, raw, AWAY, GUARDED)["write_denied"] == "rule raw refuses it"
     assert ask(tmp_path, rule("san", "enforce"), AWAY, GUARDED)["write_denied"] == ""
+
+
+def test_only_a_leased_line_that_asks_for_it_waits_for_the_cluster_manager(tmp_path: Path) -> None:
+    def waits_for(guarding: Guarding, **more: bool) -> object:
+        return ask(tmp_path, rule("san", "enforce"), StoreState(adopted=True), guarding, **more)["waits_for"]
+
+    assert waits_for(GUARDED, manager=True) == "the cluster manager: no quorum"
+    assert waits_for(GUARDED) == waits_for(Guarding(False), manager=True) == ""
