@@ -104,11 +104,6 @@ class StackSite:
         settings = {path: (0o100644, data) for path, data in images_of_boot.read(node.initramfs, _SETTINGS).items()}
         node.put(self.initramfs, gzip.compress(initramfs.cpio(settings)))
 
-    def turn_hold_on(self, node: Debian) -> None:
-        """Do the first half of ``enforcer setup --hold``, which leaves the initramfs as it is."""
-        ask = "from enforcer._control_client import Client; print(Client(timeout=300).ask('hold', {'turn_on': True}))"
-        self.sh(node, f'python3 -c "{ask}"; cat /etc/udev/enforcer-hold.conf')
-
     def switch_off(self, node: Debian) -> None:
         """Shut a node down in good order."""
         node.spawn("systemctl poweroff")

@@ -21,7 +21,6 @@ from tools.lab.vm import Node
 LUN = f"wwn-{packaged.OWN:#x}"
 FSTAB = f"/dev/disk/by-id/{LUN} /srv/db ext4 defaults 0 2\n/srv/db/home /export none bind 0 0\n"
 MOUNTED = "mountpoint /srv/db && mountpoint /export"
-WARNING = "/etc/fstab:1 uses /srv/db without waiting for the lease store"
 SERVICE = "[Unit]\n{}\n[Service]\nExecStart=sh -c 'cd /export && exec sleep infinity'\n"
 FILES = {
     "/etc/fstab": FSTAB,
@@ -78,21 +77,11 @@ def boots_to_a_login_without_a_write(site):
     assert site.lab.disks[0].sha256() == before
 
 
-def test_each_way_to_enforce_warns_and_so_does_status(site):
-    assert "boot-fails" not in site.sh("enforcer status")
-    assert "db: skipped" in site.sh("! enforcer policy promote --all")
-    for command in ("policy promote db", "policy promote --all", "policy check", "policy reload", "status"):
-        print(said := site.sh(f"enforcer {command}"))
-        assert WARNING in said, command
-    assert WARNING in site.sh("enforcer doctor --json") and WARNING in site.sh("journalctl -u enforcerd")
-    assert site.node.run("enforcer status --check", 120).rc == 2
-
-
-def test_after_the_one_command_the_node_reboots_and_has_both_mounted(site):
-    print(said := site.sh("enforcer setup --fstab --yes"))
-    assert "hasty.service uses /srv/db" in said and "patient" not in said
-    assert site.node.get("/etc/fstab.before-enforcer").decode() == FSTAB
-    assert "boot-fails" not in site.sh(f"{MOUNTED} && systemctl is-active patient && enforcer status")
+def test_promote_enforces_the_plain_line_and_the_node_reboots_and_has_both_mounted(site):
+    site.sh("enforcer policy promote db")
+    assert site.node.get("/etc/fstab").decode() == FSTAB
+    said = site.sh(f"{MOUNTED} && systemctl is-active patient hasty && enforcer status")
+    assert "boot-fails" not in said and "boot-unmounted" not in said
     site.node.reboot(600)
     site.sh(MOUNTED)
     assert len(site.leases()) == 1 and "ordering cycle" not in site.sh("journalctl -b _PID=1")

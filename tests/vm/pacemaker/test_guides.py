@@ -91,7 +91,7 @@ def test_nvmet_on_a_lun_is_named_before_it_is_enforced_and_then_does_not_start(m
 
 
 @pytest.mark.parametrize("name", ["system_id", "md"])
-def test_a_cluster_boots_and_moves_with_the_hold_on(machines, name):
+def test_a_cluster_boots_and_moves_under_the_hold_and_no_line_mounts_its_disk(machines, name):
     site = machines.with_cluster(GUIDES[name])
     steps = Steps(site)
     try:

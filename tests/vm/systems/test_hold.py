@@ -73,11 +73,11 @@ STACKS = {"thin", "snap", "raid", "safe", "data", "low"}
 PLAIN = "ls /dev/plain/v /dev/thin/flat /dev/disk/by-id/lvm-pv-uuid-* && ! ls /dev/plain/idle && ! ls /dev/whole/v"
 DRACUT = "rd.auto=1"
 SLOW_FSCK = '#!/bin/sh\nsleep 70; echo slowly; exec /usr/sbin/fsck.ext4 "$@"\n'  # the daemon keeps a step for 60 s
-CRYPTTAB = "vault /dev/safe/v /etc/key x-enforcer\n"
+CRYPTTAB = "vault /dev/safe/v /etc/key\n"
 
 
 def set_up(site):
-    """Protect a running site by the commands of getting-started.md. Returns what they have said on the standby."""
+    """Protect a running site by the commands of getting-started.md."""
     one, two = site.nodes
 
     def prepare(node):
@@ -89,19 +89,17 @@ def set_up(site):
     site.on_all(prepare)
     site.sh(one, CREATE + "".join(f"mkfs.ext4 -q {at}; mount {at} /srv/{name}\n" for name, at in USED.items()))
     site.sh(one, f"cd /srv; touch {' '.join(f'{name}/f' for name in USED)}; mdadm --wait /dev/md/data || true")
-    site.on_all(lambda node: site.rebuild(node, "initramfs-tools"))
     setup = f"enforcer setup --cluster lab --etcd {site.lab.etcd_urls[0]}"
     site.sh(one, f"{setup} --new")
-    said = [site.sh(two, setup)]
+    site.sh(two, setup)
     pace.until(120, lambda: "node-2" in site.sh(one, "enforcer node list"), "node-1 does not see node-2")
-    site.sh(one, "enforcer policy promote --all")
-    return [*said, site.sh(two, "enforcer policy promote --all")]
+    site.on_all(lambda node: site.sh(node, "enforcer policy promote --all"))
 
 
 @pytest.fixture(scope="module")
 def site(request):
     with stack_site(request.config.getoption("--kernel"), DISKS) as made:
-        made.offers = set_up(made)
+        set_up(made)
         yield made
 
 
@@ -153,32 +151,21 @@ def reboots_beside_the_writer_and_takes_over(site, holder, standby, switches="")
     assert site.sh(standby, SUMS) == sums
 
 
-def test_set_up_promote_and_status_warn_before_the_first_reboot(site):
-    assert all("enforcer setup --hold" in said for said in site.offers)
-    for node in site.nodes:
-        assert {each["remedy"] for each in await_findings(site, node, STACKS).values()} == {"enforcer setup --hold"}
-
-
-def test_the_command_names_the_stacks_and_refuses_while_a_line_relies_on_one(site):
+def test_the_command_names_the_held_stacks_and_has_nothing_to_change(site):
     _, two = site.nodes
-    two.put("/etc/fstab", "/dev/thin/v /srv/thin ext4 nofail 0 0\n")
-    said = site.sh(two, "! enforcer setup --hold --yes && ! test -e /etc/udev/enforcer-hold.conf")
-    assert all(name in said for name in ("thin/pool", "snap/s", "raid/v", "whole/v", "md array data"))
-    assert "plain/v" not in said and "add the option x-enforcer to /etc/fstab:1" in said
-    two.put("/etc/fstab", "")
-
-
-def test_the_hold_ends_the_finding_and_takes_no_disk_from_systemd(site):
-    _, two = site.nodes
-    devices = "udevadm trigger -w -s block; systemctl list-units --plain --no-legend 'dev-disk-by*wwn*.device'"
-    before = site.sh(two, devices)
-    site.turn_hold_on(two)
     site.rebuild(two, "initramfs-tools")
     done = json.loads(two.run("enforcer setup --hold --yes --json", 900).out)
-    assert (done["ok"], done["changed"]) == (True, False)
+    said = " ".join(done["stacks"])
+    assert all(name in said for name in ("thin/pool", "snap/s", "raid/v", "whole/v", "md array data"))
+    assert (done["ok"], done["changed"]) == (True, False) and "plain/v" not in said
     await_findings(site, two, set())
-    site.sh(two, "systemctl stop enforcerd; enforcerd --detach")
-    assert site.sh(two, devices) == before
+
+
+def test_the_hold_takes_no_disk_from_a_running_systemd(site):
+    _, two = site.nodes
+    site.sh(two, "systemctl stop enforcerd; enforcerd --detach; udevadm trigger -w -s block")
+    listed = site.sh(two, "systemctl list-units --plain --no-legend 'dev-disk-by*wwn*.device'")
+    assert all(f"{disk.wwn:#x}" in listed for disk in DISKS)
     site.sh(two, "systemctl start enforcerd")
 
 
@@ -192,7 +179,6 @@ def test_with_initramfs_tools_the_standby_reboots_without_a_write_and_each_stack
 
 def test_with_dracut_the_standby_reboots_without_a_write_and_each_stack_then_moves(site):
     one, two = site.nodes
-    site.turn_hold_on(one)
     site.rebuild(one, "dracut")
     reboots_beside_the_writer_and_takes_over(site, two, one, DRACUT)
 
@@ -224,7 +210,7 @@ def test_the_home_node_starts_each_held_layer_below_its_lines_also_by_uuid_and_w
     sums = site.sh(two, START + SUMS).splitlines()[-len(USED) :]
     sources = {name: "UUID=" + site.sh(two, f"blkid -s UUID -o value {device}") for name, device in USED.items()}
     sources |= {"snap": USED["snap"], "md": USED["md"]}
-    two.put("/etc/fstab", "".join(f"{at} /srv/{name} ext4 x-enforcer 0 2\n" for name, at in sources.items()))
+    two.put("/etc/fstab", "".join(f"{at} /srv/{name} ext4 defaults 0 2\n" for name, at in sources.items()))
     two.put("/etc/crypttab", CRYPTTAB)
     two.put("/usr/local/sbin/fsck.ext4", SLOW_FSCK, 0o755)
     pace.until(120, lambda: two.run(f"grep -q {sources['onmd'][5:]} /etc/udev/enforcer-hold.json").ok, "no layers")
@@ -234,23 +220,20 @@ def test_the_home_node_starts_each_held_layer_below_its_lines_also_by_uuid_and_w
     assert site.sh(two, "enforcer status").startswith("Protected:")
 
 
-def test_a_line_without_the_option_is_a_finding_also_while_its_stack_is_stopped(site):
+def test_a_line_whose_stack_has_never_run_here_is_a_finding_and_one_with_its_name_is_not(site):
     one, _ = site.nodes
-    lines = (
-        "/dev/thin/v /srv/thin ext4 ro 0 0\n/dev/md/data /srv/md ext4 nofail 0 0\nUUID=1234 /srv/fs ext4 x-enforcer\n"
-    )
+    lines = "/dev/thin/v /srv/thin ext4 ro 0 0\n/dev/md/data /srv/md ext4 nofail 0 0\nUUID=1234 /srv/fs ext4\n"
     one.put("/etc/fstab", lines)
-    await_findings(site, one, {"/srv/thin"}, "boot-fails")
-    await_findings(site, one, {"/srv/md", "/srv/fs"}, "boot-unmounted")
-    site.sh(one, "sed -i '$d' /etc/fstab; enforcer setup --fstab --yes")
-    await_findings(site, one, set(), "boot-fails")
+    await_findings(site, one, {"/srv/fs"}, "boot-unmounted")
+    site.sh(one, "sed -i '$d' /etc/fstab")
     await_findings(site, one, set(), "boot-unmounted")
+    assert not findings(site, one, "boot-fails") and not findings(site, one)
 
 
 def test_a_standby_with_such_lines_starts_nothing_and_its_automounts_keep_trying(site):
     one, two = site.nodes
     automounts = ("raid", "fs")
-    lines = (f"{USED[name]} /srv/{name} ext4 x-enforcer,x-systemd.automount 0 2\n" for name in automounts)
+    lines = (f"{USED[name]} /srv/{name} ext4 x-systemd.automount 0 2\n" for name in automounts)
     one.put("/etc/fstab", one.get("/etc/fstab").decode() + "".join(lines))
     # An emulated CPU is too slow for five starts in ten seconds.
     one.put("/etc/systemd/system.conf.d/window.conf", "[Manager]\nDefaultStartLimitIntervalSec=1h\n")
@@ -271,9 +254,8 @@ def test_a_standby_with_such_lines_starts_nothing_and_its_automounts_keep_trying
 def test_stacks_stay_held_without_enforcement_and_plain_volumes_come_up(site, switch):
     _, two = site.nodes
     before = two.get("/etc/udev/enforcer-hold.conf")
-    two.put("/etc/fstab", f"{USED['fs']} /srv/fs ext4 ro,noload 0 0\n")
     boots_without_a_write(site, two, switch)
-    site.sh(two, f"{PLAIN} && mountpoint /srv/fs && rm /etc/fstab && vgchange -ay thin && vgchange -an thin")
+    site.sh(two, f"{PLAIN} && vgchange -ay thin && vgchange -an thin")
     assert two.get("/etc/udev/enforcer-hold.conf") == before
 
 

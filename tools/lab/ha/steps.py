@@ -6,6 +6,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Sequence
+from functools import partial
 from itertools import groupby
 
 from enforcer import __version__
@@ -108,11 +109,14 @@ class Steps:
         assert not late, f"the volume has outgrown its lease: {late}"
 
     def rely_on_the_hold(self) -> None:
-        """Remove the settings that keep udev from starting the storage, and switch the hold on instead."""
-        site, (here, _) = self._site, self._roles
-        site.on_both(lambda node: site.sh(node, site.guide.autostart))
-        assert '"stacks": []' not in site.sh(here, "enforcer setup --hold --dry-run --json | python3 -m json.tool")
-        site.on_both(lambda node: site.sh(node, "enforcer setup --hold --yes; sync"))
+        """Remove the settings that keep udev from starting the storage, and give it a plain line of fstab."""
+        site = self._site
+        device = "/dev/md0" if "mdraid" in site.sh(site.nodes[0], "cibadmin -Q -o resources") else VOLUME
+        line = f"echo '{device} /srv/line auto defaults 0 0' >> /etc/fstab; systemctl daemon-reload"
+        noted = f"""enforcer status > /dev/null; grep '"{device}": "managed"' /etc/udev/enforcer-lines.json && sync"""
+        for node in site.nodes:
+            site.sh(node, f"{site.guide.autostart}; test -e /etc/udev/enforcer-hold.conf; {line}")
+            pace.until(120, partial(lambda x: x.run(noted, 120).ok, node), "the line is not noted", every_s=3)
         self.check()
 
     def boot_under_the_hold(self) -> None:
@@ -125,6 +129,8 @@ class Steps:
             assert any(each["kind"] == "hold" for each in records), f"{node.name} holds no disk"
             assert not (refused := [each for each in records if each.get("effect") == "refuse"]), refused
         site.sh(self._roles[1], "! ls /sys/block | grep -E '^(dm-|md)'")
+        unused = "! journalctl -b -q -u srv-line.mount -u enforcer-prepare@srv-line | grep ."
+        site.on_both(lambda node: site.sh(node, f"{unused} || exit 1; sed -i /srv.line/d /etc/fstab"))
 
     def use_by_hand_on_the_active_node(self) -> None:
         self._must_be_refused(self._roles[0], f"mount -o nouuid {_SNAPSHOT} /mnt", "own agent")
