@@ -59,7 +59,7 @@ cp root/made .
 
 
 def zfs_initramfs() -> Path:
-    """Return a directory with the files of Debian's zfs-initramfs, and of the programs that it needs. Raises KernelError."""
+    """Return a directory with Debian's zfs-initramfs and the programs that it needs. Raises KernelError."""
     tree = kernels.cache_dir() / "zfs-initramfs"
     with kernels.locked(tree.with_suffix(".lock"), "zfs-initramfs: another run unpacks it, waiting"):
         if not (tree / _ZFS_SCRIPT).exists():

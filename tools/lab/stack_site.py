@@ -148,7 +148,7 @@ def stack_site(
     built: Callable[[], bytes] = package,
     more: Sequence[str] = (),
 ) -> Iterator[StackSite]:
-    """``built()`` returns the package. ``more`` names further ones of Debian. Raises ImageError, CommandFailed, LostVM."""
+    """``built()`` returns the package. ``more``: further ones of Debian. Raises ImageError, CommandFailed, LostVM."""
     lab = Lab(kernel, 0, disks)
     try:
         made = StackSite(lab, nodes, more)

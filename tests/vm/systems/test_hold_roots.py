@@ -82,12 +82,15 @@ mkfs.ext4 -q -U {ROOT} /dev/own/root; mkfs.ext4 -q /dev/mapper/luks-{LUKS}
 vgcreate small {AT["small"]}; lvcreate -y -n v -L 100m small
 """
 COPY = """
-cp -ax / /mnt; printf '{fstab}' > /mnt/etc/fstab
+rm -rf /usr/share/doc /usr/share/locale /usr/share/man /var/cache/* /var/lib/apt /root/*; cp -ax / /mnt
+printf '{fstab}' > /mnt/etc/fstab
 unshare -m sh -ec 'for x in dev proc sys; do mount --rbind /$x /mnt/$x; done; chroot /mnt {image} list > /run/list'
 """
 IMAGE = "/usr/lib/enforcer/image"
 DRIVERS = "dm_crypt xts ecb aesni_intel raid0 bcache btrfs"
 DRACUT = {
+    # dracut does not know Debian's names for the rules of multipath, so mdadm would take a bare path.
+    "/etc/dracut.conf.d/san.conf": 'install_items+=" $(echo /usr/lib/udev/{kpartx_id,rules.d/*{path,part}*}) "\n',
     "/etc/dracut.conf.d/more.conf": f'drivers+=" {DRIVERS} " install_items+=" /etc/cryptsetup-keys.d/* "\n',
     **{f"/etc/cryptsetup-keys.d/luks-{uuid}.key": KEY for uuid in (LUKS, VAULT)},
 }
