@@ -44,6 +44,8 @@ def secure(socket: Path | str, rebuilder: Rebuilder, accept: Sequence[str], *, a
     ``asked``: the administrator has asked for the hold, so an image of an unknown kind is replaced too.
     """
     root, result, failures = rebuilder.root, Result(), list[str]()
+    if not (root / system_stacks.SCRIPT).exists():  # as on a node of the chart, whose status has the findings
+        return Outcome((), (), ())
 
     def ask() -> Mapping[str, object]:
         try:
@@ -58,7 +60,7 @@ def secure(socket: Path | str, rebuilder: Rebuilder, accept: Sequence[str], *, a
     found = answers.findings(answer) if answer else []
     # The daemon remembers what it has read of each image. Here, each would take a second.
     is_due = asked or not answer or any(each.code == CODE and each.remedy == COMMAND for each in found)
-    if is_due and switch.is_on(root) and (root / system_stacks.SCRIPT).exists():
+    if is_due and switch.is_on(root):
         result = rebuilder.rebuild(with_hold=True, asked=asked)
         if answer:
             found = answers.findings(again) if (again := ask()) else []

@@ -75,7 +75,7 @@ def test_under_the_hold_a_held_device_and_the_services_wait_for_the_daemon_unles
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
     made = generated(tmp_path, "/dev/a /srv xfs\n/dev/var /var xfs\n/dev/local /home xfs")
-    assert sorted(each.stem for each in made.glob("*.d")) == units
+    assert sorted(each.parent.stem for each in made.glob("*.d/*") if "unseal" not in each.name) == units
 
 
 def doctor(root: Path, fstab: str) -> list[tuple[bool, str]]:
