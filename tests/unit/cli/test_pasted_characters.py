@@ -58,7 +58,8 @@ def test_a_garbled_line_is_named_and_left_as_it_is(node, table, text, odd):
 def test_a_comment_and_a_real_mount_point_may_have_any_character(node, target):
     (node.root / "exists\xa0").mkdir()
     node.has(f"{COMMENT}/dev/sdc1 {target} btrfs subvol=a\xa0b 0 0 {COMMENT}")
-    assert node.findings() and node.noted().fix("--yes").code == 0 and not node.findings() and not [*garbled.read(node.root)]
+    assert node.findings() and node.noted().fix("--yes").code == 0
+    assert not node.findings() and not [*garbled.read(node.root)]
 
 
 def test_a_garbled_line_of_another_disk_is_only_a_note(node):

@@ -28,7 +28,7 @@ def test_no_name_in_fstab_breaks_the_generator_or_adds_a_setting(names: list[tup
         list(generator.generate(lines, Path(place), Path(place), "/usr", ()))
         written = [line for file in Path(place).glob("*/60-*") for line in file.read_text().split("\n")]
     known = ("#", "[", "Requires=", "After=", "ExecStart=", "Syslog", "SourcePath=", f"Environment={PREPARED_FOR}=")
-    assert all(line.startswith(known) for line in written if line)
+    assert all(line.startswith((*known, "Wants=enforcer-")) for line in written if line)
 
 
 def generated(place: Path, fstab: str) -> Path:
