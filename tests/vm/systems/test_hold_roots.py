@@ -76,7 +76,7 @@ luks {LUKS} /dev/deep/root; cryptsetup open -d /etc/key /dev/deep/root luks-{LUK
 array fake -e ddf {AT["fake"]}; array early -l 0 /dev/md/fake; mkfs.ext4 -q -L early /dev/md/early
 mirror beside {AT["beside"]}; vgcreate own {AT["own"]} /dev/md/beside
 lvcreate -y -n root -L 600m own {AT["own"]}; lvcreate -y -n v -V 48m -L 80m -T own/pool /dev/md/beside
-make-bcache -B {AT["btrfs1"]} -C {AT["cache"]} > /dev/null; udevadm settle
+make-bcache -B {AT["btrfs1"]} -C {AT["cache"]} -b 64k > /dev/null; udevadm settle
 mkfs.btrfs -q -L two -d raid0 {AT["btrfs0"]} /dev/bcache[0-9]*
 mkfs.ext4 -q -U {ROOT} /dev/own/root; mkfs.ext4 -q /dev/mapper/luks-{LUKS}
 vgcreate small {AT["small"]}; lvcreate -y -n v -L 100m small
@@ -84,7 +84,8 @@ vgcreate small {AT["small"]}; lvcreate -y -n v -L 100m small
 COPY = """
 rm -rf /usr/share/doc /usr/share/locale /usr/share/man /var/cache/* /var/lib/apt /root/*; cp -ax / /mnt
 printf '{fstab}' > /mnt/etc/fstab
-unshare -m sh -ec 'for x in dev proc sys; do mount --rbind /$x /mnt/$x; done; chroot /mnt {image} list > /run/list'
+unshare -m sh -ec 'for x in dev proc sys; do mount --rbind /$x /mnt/$x; done
+mount --bind /dev/null /mnt/proc/cmdline; chroot /mnt {image} list > /run/list'  # that line names the running root
 """
 IMAGE = "/usr/lib/enforcer/image"
 DRIVERS = "dm_crypt xts ecb aesni_intel raid0 bcache btrfs"
