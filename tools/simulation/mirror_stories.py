@@ -158,6 +158,7 @@ def _edit_rule(site: Site, old: str, new: str) -> None:
 def _retired_member_without_a_rule(site: Site) -> None:
     """The mirror has moved off a LUN, which keeps its old label and is in no rule any more."""
     _outdate(site)
+    sleep(2 * READY_S)  # the default refuses that LUN only once each node has read that the other one sees it
     _edit_rule(site, "wwn-*", site.luns[_GOOD].name)
     assert Use(site, Step("mount", twist="whole")).worked()
     assert "no rule matches" in site.nodes[0].refusals[0]
