@@ -65,7 +65,6 @@ def memory_from(stored: Mapping[str, Any]) -> Memory:
             key: Disk(str(each["lun"]), words(each["names"]), words(each["volume_names"]), entries(each["entries"]))
             for key, each in stored["disks"].items()
         }
-        disks = {key: disk for key, disk in disks.items() if disk.entries.rules}
         return Memory(disks, {path: entries(each) for path, each in stored["own"].items()})
     except (LookupError, TypeError, AttributeError):
         return Memory({}, {})
@@ -102,7 +101,7 @@ class Plan:
         of_stacks = self._add_stacks(disks)
         for key, disk in before.disks.items():
             if key not in disks:
-                disks[key] = self._absent(key, disk)
+                disks[key] = self._absent(key, disk) if disk.entries.rules else disk  # it may be damaged
             elif any(device.dev in survey.unread for device in on_disk[key]):
                 disks[key] = _with(disks[key], _of_content(disk.entries), disk.volume_names)
         absent = {key for key, disk in disks.items() if key not in on_disk and _is_free(disk)}
