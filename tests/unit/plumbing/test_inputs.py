@@ -90,4 +90,5 @@ def test_in_this_project_the_readme_repeats_no_guest_and_a_typed_page_its_own(tm
         (tmp_path / page).write_text("changed")
     after = Tree(tmp_path)
     repeated = [file for file in files if before.digest(file) != after.digest(file)]
-    assert len(files) > 100 and repeated == ["tests/vm/fencing/test_takeover_page.py"]
+    packs_the_manual = "tests/vm/systems/test_rebuild.py"  # into a package of the last release
+    assert len(files) > 100 and {*repeated} == {"tests/vm/fencing/test_takeover_page.py", packs_the_manual}
