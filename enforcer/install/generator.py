@@ -63,6 +63,7 @@ __all__ = [
 SYSTEMDS_GENERATOR = "/usr/lib/systemd/system-generators/systemd-fstab-generator"
 _CRYPT_GENERATOR = "/usr/lib/systemd/system-generators/systemd-cryptsetup-generator"
 _HOLD = "udev/enforcer-hold"
+_EARLY_DAEMON = "usr/lib/systemd/system/enforcerd.service.d/10-early.conf"
 _TARGETS = ("local-fs", "remote-fs", "swap", "cryptsetup", "remote-cryptsetup")
 _ESCAPES = str.maketrans({" ": "\\040", "\t": "\\011", "\n": "\\012", "\\": "\\134"})
 _NO_DEFAULTS = ("[Unit]", "DefaultDependencies=no", "Conflicts=umount.target", "Before=umount.target")
@@ -224,7 +225,11 @@ def _serve_hold(lines: Sequence[Line], directory: Path, prefix: str, etc: Path) 
         if any(re.search(rb"(?m)^\s*After\s*=", text) for text in own):
             return  # the site may start the daemon so late that these orders would make a cycle
         drop_in(directory, "enforcer-hold.service", "early", "[Unit]", "Before=sysinit.target")
-        waiting = {*json.loads((etc / f"{_HOLD}.json").read_bytes())["waiting"]}.difference(needed)
+        waiting = {*json.loads((etc / f"{_HOLD}.json").read_bytes())["waiting"]}
+        if (etc.parent / _EARLY_DAEMON).exists():
+            # Local stacks start beside the daemon, which has the higher priority. Their mounts follow it anyway.
+            waiting.update(line.device for line in lines if line.device)
+        waiting.difference_update(needed)
         # The daemon may follow a tmpfs, which follows swap, or ZFS, which follows crypttab.
         first = (line for line in lines if line.fstype == "swap" or (line.unlocks and not line.ours))
         waiting -= {line.device for line in dependencies(first, lines, Bond.FOLLOWS)}

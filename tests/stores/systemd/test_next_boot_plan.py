@@ -13,7 +13,7 @@ from enforcer._next_boot import note, tables
 from enforcer._next_boot.check import Site, early_uses
 from enforcer._next_boot.note import LEASED, LOCAL, MANAGED, Note
 from enforcer.daemon._hold import services
-from enforcer.install import ungated
+from enforcer.install import layout, ungated
 from enforcer.model.resource import Device, DevNum
 
 DISK = Device(DevNum(8, 240), "sdx", (), ("/dev/sdx", "wwn-0x5000c50015ea71ac"))
@@ -117,6 +117,16 @@ def test_the_data_of_the_store_is_not_sealed_even_if_its_line_has_the_option():
     with installed() as node:
         noting(node, {}, needed={"/srv/db": "etcd"}).boot("/dev/sdx /srv/db ext4 x-enforcer\n/dev/sdz /new ext4")
         assert {unit for unit in started(node) if unit.startswith("enforcer-seal@")} == {"enforcer-seal@new.service"}
+
+
+def test_under_the_hold_the_limit_of_a_local_device_runs_only_once_an_early_daemon_has_started():
+    with installed() as node:
+        node.put(layout.EARLY[1:], layout.early().text)
+        node.put("etc/systemd/system/boot.target.d/more.conf", "[Unit]\nWants=enforcerd.service")
+        node.put("etc/udev/enforcer-hold.conf", "")
+        node.put("etc/udev/enforcer-hold.json", '{"waiting": []}')
+        noting(node, {}).boot("/dev/sda / ext4\n/dev/sdb /tmp ext4\n/dev/sdy /local ext4 defaults 0 2")
+        assert [x for x in "yb" if "enforcerd.service" in node.of(f"dev-sd{x}.device", "After")] == ["y"]
 
 
 def test_without_the_gate_a_leased_line_is_left_out_and_one_that_the_note_does_not_know_is_not():
