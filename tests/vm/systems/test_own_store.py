@@ -87,4 +87,4 @@ def test_the_data_of_etcd_does_not_wait_even_when_the_note_is_outdated_and_all_o
         int(site.sh(node, STARTED.format(x))) for x in ("var-lib-etcd.mount", "local-fs.target", "srv-md.mount")
     )
     assert etcd < local < md
-    assert site.sh(node, "enforcer status").startswith("Protected:")
+    assert site.sh(node, "enforcer status").startswith("Local only:")  # it has no peer
