@@ -19,7 +19,6 @@ from typing import Any, Protocol
 from enforcer.linux.descriptors import memfd_create
 from enforcer.model.resource import DevNum
 from enforcer.storage import caches, read_only
-from enforcer.storage._commands.sending import SgIo
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
 from enforcer.storage.vetoes.look import HEAD_BYTES
 from tools.rig import HANG_S, labels
@@ -27,6 +26,7 @@ from tools.rig.mapper import Mapper
 
 SIZE = 16 << 20  # bytes, all of them holes at first
 SECTOR = 512
+_SG_IO = 0x2285  # not imported, because the rig also runs beside released versions
 _INQUIRY = 0x12
 
 
@@ -84,7 +84,7 @@ class Disks(DiskAccess):
             return struct.pack("=i", SECTOR)
         if request in (caches.BLKFLSBUF, caches.BLKRRPART, read_only.BLKROSET):
             return 0
-        if self.answers_inquiry and isinstance(argument, SgIo):
+        if self.answers_inquiry and request == _SG_IO:
             command, _, code = ctypes.string_at(argument.cmdp, 3)
             if command == _INQUIRY:
                 page = self.inquiry(dev, code)[: argument.dxfer_len]
