@@ -248,11 +248,6 @@ def with_dependents(line: Line, lines: Sequence[Line]) -> list[Line]:
     return [*dependents([line], lines, Bond.FOLLOWS)]
 
 
-def with_users(line: Line, lines: Sequence[Line]) -> list[Line]:
-    """The line, and all lines that cannot do without it."""
-    return [*dependents([line], lines, Bond.SHARES)]
-
-
 def dependents(first: Iterable[Line], lines: Sequence[Line], bond: Bond) -> dict[Line, Line]:
     """Map the ``first`` lines, and all that depend on one of them, to the nearest of the first."""
     return _reached(first, lines, Line._keys, lambda line: line._references(bond))

@@ -67,7 +67,7 @@ class _Done:
 def run(options: Namespace, output: Output) -> int:
     """Exit.FAILURE if a rebuild has failed, or a finding about the next boot is left. Raises EnforcerError."""
     wanted, tools = "--hold" if options.hold else "--no-hold", rebuilder(Path("/"))
-    if other := next((name for name in _OTHER_OPTIONS if getattr(options, name, None)), ""):
+    if other := next((name for name in _OTHER_OPTIONS if getattr(options, name)), ""):
         raise UsageError(f"{wanted} cannot be used with --{other.replace('_', '-')}", hint="run them one by one")
     if tools.root == Path("/") and os.geteuid():
         raise PermissionRefused("only root may change the boot", hint=f"sudo enforcer setup {wanted}")

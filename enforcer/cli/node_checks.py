@@ -17,7 +17,7 @@ from enforcer._control_client import Client
 from enforcer._next_boot import garbled, tables
 from enforcer.audit.loose import mapping, text
 from enforcer.cli import selinux_check
-from enforcer.install import generator, layout
+from enforcer.install import layout
 from enforcer.install.node import on_own_filesystem
 from enforcer.linux import yama
 from enforcer.model.errors import EnforcerError, NotRunning
@@ -119,7 +119,7 @@ def storage_fencing(configuration: Callable[[], bytes] | None = None) -> list[Ch
 def fstab(root: Path = Path("/")) -> list[Check]:
     """Check the lines of fstab and crypttab that name the gate, and warn of pasted characters in any line."""
     try:
-        lines = [*generator.read(root / "etc/fstab"), *tables.read_crypttab(root / "etc/crypttab")]
+        lines = [*tables.read(root / "etc/fstab"), *tables.read_crypttab(root / "etc/crypttab")]
     except OSError as error:
         return [Check("fstab", True, f"it cannot be read: {error.strerror}")]
     found = [
@@ -135,13 +135,13 @@ def fstab(root: Path = Path("/")) -> list[Check]:
     return [*odd, Check("fstab", True, f"these lines wait for the gate: {', '.join(ours)}")]
 
 
-def _fstab_mistakes(line: generator.Line, trouble: str) -> Iterator[tuple[str, str]]:
+def _fstab_mistakes(line: tables.Line, trouble: str) -> Iterator[tuple[str, str]]:
     """Yield each mistake of a line with its remedy."""
     if line.ours and trouble:
         yield trouble, f"change that, or take the option out of line {line.number}"
     for option in line.options:
-        if option != generator.OPTION and re.match(r"x-(systemd\.|mount[-.])?enforce", option, re.IGNORECASE):
-            yield f"there is no option {option}", f"write {generator.OPTION}"
+        if option != tables.OPTION and re.match(r"x-(systemd\.|mount[-.])?enforce", option, re.IGNORECASE):
+            yield f"there is no option {option}", f"write {tables.OPTION}"
 
 
 def machine_identity(root: Path = Path("/")) -> Check:

@@ -128,7 +128,7 @@ def _check_options(options: Namespace) -> None:
 
 def _io_timeout_s(options: Namespace, now: Settings) -> int:
     """Read the option. Without it, a node that is set up again keeps its time. Raises UsageError."""
-    typed = getattr(options, "io_timeout", None)
+    typed = options.io_timeout
     if typed is None:
         return int(now.store.io_timeout_s) if now.store.kind is StoreKind.SANLOCK else IO_TIMEOUT_S
     with contextlib.suppress(ValueError):

@@ -26,39 +26,21 @@ from enforcer._next_boot.tables import (
     CRYPTTAB,
     FSTAB,
     LONGEST_UNIT,
-    OPTION,
     PREPARE,
     Bond,
     Line,
     dependencies,
     dependents,
     direct_dependencies,
-    parse,
     read,
     read_crypttab,
     system_disks,
-    trouble,
     troubles,
     unit_name,
-    with_dependents,
 )
 from enforcer.install import crash_kernel, home_units, mount_points, ungated
 from enforcer.install.drop_ins import drop_in, mask
 from enforcer.install.ungated import _COMMAND, _is_alone, _switch_now
-
-__all__ = [
-    "FSTAB",
-    "OPTION",
-    "SYSTEMDS_GENERATOR",
-    "Line",
-    "generate",
-    "main",
-    "parse",
-    "read",
-    "trouble",
-    "unit_name",
-    "with_dependents",
-]
 
 SYSTEMDS_GENERATOR = "/usr/lib/systemd/system-generators/systemd-fstab-generator"
 _CRYPT_GENERATOR = "/usr/lib/systemd/system-generators/systemd-cryptsetup-generator"

@@ -16,12 +16,12 @@ from pathlib import Path
 
 from enforcer import settings
 from enforcer._hold import rebuilding, switch
-from enforcer._next_boot import note
+from enforcer._next_boot import note, tables
 from enforcer.cluster import _settling
 from enforcer.cluster.identity import holder, node_name
 from enforcer.cluster.machine import Machine
 from enforcer.daemon import _detaching
-from enforcer.install import _sanlock_name, generator, layout, left_reservations, safe_boot, seal, ungated
+from enforcer.install import _sanlock_name, layout, left_reservations, safe_boot, seal, ungated
 from enforcer.install.lock_space import LockSpaces, Uses
 from enforcer.install.node import Root
 from enforcer.install.units import NOT_REQUIRES, RESTART, has_systemd, requiring
@@ -216,7 +216,7 @@ def remove() -> None:
         Path(layout.EARLY).unlink(missing_ok=True)
         Path(layout.EARLY).parent.rmdir()
     with contextlib.suppress(OSError):
-        for sentence in (*ungated.dangers(), *left_in_fstab(generator.read())):
+        for sentence in (*ungated.dangers(), *left_in_fstab(tables.read())):
             _say(sentence)
     Path("/", note.FILE).unlink(missing_ok=True)  # the daemon writes it when it stops
     with contextlib.suppress(OSError):
@@ -236,15 +236,15 @@ def remove_hold(rebuilder: rebuilding.Rebuilder, *, was_on: bool) -> None:
         _say(for_terminal(sentence, 2048))
 
 
-def left_in_fstab(lines: Sequence[generator.Line]) -> Iterator[str]:
+def left_in_fstab(lines: Sequence[tables.Line]) -> Iterator[str]:
     """Say what becomes of the lines that name the gate, once it is removed."""
     for line in lines:
-        place = f"{generator.FSTAB}:{line.number}"
+        place = f"{tables.FSTAB}:{line.number}"
         if any(option.startswith("x-systemd.requires=enforcer") for option in line.options):
             yield f"{place} requires a unit of this package, so it will not be mounted at the next boot"
         elif line.ours:
             local = "" if "_netdev" in line.options else ", and before the network unless you add _netdev"
-            yield f"{place} has {generator.OPTION}; from now on it is mounted without steps and without a lease{local}"
+            yield f"{place} has {tables.OPTION}; from now on it is mounted without steps and without a lease{local}"
 
 
 def main(arguments: Sequence[str]) -> int:

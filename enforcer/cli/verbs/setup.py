@@ -35,38 +35,38 @@ After an upgrade:
 
 def run(options: Namespace, output: Output) -> int:
     """Returns the exit code. Raises EnforcerError."""
-    if getattr(options, "hold", False) or getattr(options, "no_hold", False):  # older callers lack these options
+    if options.hold or options.no_hold:
         from enforcer.cli import _hold
 
         _refuse_stray_options(options)
         _refuse_options_of_etcd(Namespace(**{**vars(options), "dry_run": False}))
         return _hold.run(options, output)
-    if getattr(options, "fstab", False):
+    if options.fstab:
         from enforcer.cli import _fstab
 
         _refuse_stray_options(options)
         _refuse_options_of_etcd(Namespace(**{**vars(options), "dry_run": False}))
         return _fstab.run(options, output)
-    if getattr(options, "dir", None):
+    if options.dir:
         raise UsageError("--dir needs --fstab", hint="add --fstab, or leave it out")
-    if getattr(options, "etcd", None):
+    if options.etcd:
         from enforcer.cli import etcd
 
         return etcd.run(options, output)
     _refuse_options_of_etcd(options)
-    if getattr(options, "kubernetes", False):
+    if options.kubernetes:
         from enforcer.cli import kubernetes
 
         return kubernetes.run(options, output)
     _refuse_audit(options)
-    if getattr(options, "pair", None) is not None:
+    if options.pair is not None:
         from enforcer.cli import pair
 
         return pair.run(options, output)
     _refuse_stray_options(options)
-    if getattr(options, "boot_option", False):
+    if options.boot_option:
         return boot_option.run(options, output)
-    if getattr(options, "yes", False):
+    if options.yes:
         said = "--yes needs --boot-option, --fstab, --hold or --pair"
         raise UsageError(said, hint="leave it out: nothing else is asked")
     return _put_files(options, output)
@@ -118,22 +118,22 @@ def _put_files(options: Namespace, output: Output) -> int:
 
 def _refuse_options_of_etcd(options: Namespace) -> None:
     for name in _OF_ETCD:
-        if getattr(options, name, None) not in (None, False):
+        if getattr(options, name) not in (None, False):
             raise UsageError(f"--{name.replace('_', '-')} needs --etcd", hint="add --etcd URL..., or leave it out")
 
 
 def _refuse_audit(options: Namespace) -> None:
-    if getattr(options, "audit", False):
+    if options.audit:
         hint = "--etcd always begins in mode audit; enforcer policy generate prints rules in mode audit"
         raise UsageError("--audit needs --kubernetes", hint=hint)
 
 
 def _refuse_stray_options(options: Namespace) -> None:
-    if getattr(options, "host_id", None) is not None or getattr(options, "reserve", None):
+    if options.host_id is not None or options.reserve:
         raise UsageError("--host-id and --reserve need --pair", hint="add --pair with the small shared disk")
-    if getattr(options, "io_timeout", None) is not None:
+    if options.io_timeout is not None:
         raise UsageError("--io-timeout needs --pair", hint="or set io_timeout in [store]")
-    if getattr(options, "kubeconfig", None):
+    if options.kubeconfig:
         raise UsageError("--kubeconfig needs --kubernetes", hint="add --kubernetes")
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from lab_boot import installed
 
+from enforcer._next_boot import tables
 from enforcer.install import generator, layout
 from tools.lab import kernels
 
@@ -50,7 +51,7 @@ def test_no_option_of_systemd_and_no_quota_makes_a_cycle(monkeypatch: pytest.Mon
         monkeypatch.setattr(generator, "SYSTEMDS_GENERATOR", str(theirs))
         env = {"PATH": "/usr/sbin:/usr/bin", "SYSTEMD_FSTAB": str(fstab), "SYSTEMD_PROC_CMDLINE": ""}
         subprocess.run([theirs, normal, early, normal], env=env, check=True)
-        assert not list(generator.generate(generator.read(fstab), normal, early, "/usr", ()))
+        assert not list(generator.generate(tables.read(fstab), normal, early, "/usr", ()))
         env["SYSTEMD_UNIT_PATH"] = f"{early}:{node.top}{layout.UNITS}:{normal}:{root}{layout.UNITS}"
         verify = f"{run}/usr/bin/systemd-analyze verify --man=no boot.target".split()
         said = subprocess.run(verify, env={**env, "SYSTEMD_LOG_LEVEL": "debug"}, capture_output=True, text=True).stderr

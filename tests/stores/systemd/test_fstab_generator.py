@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from lab_boot import PREPARE, Node, installed
 
-from enforcer.install import generator
+from enforcer._next_boot import tables
 
 ROOT = Path(__file__).resolve().parents[3]
 OLD_OPTION = f"x-systemd.requires={PREPARE}"
@@ -166,4 +166,4 @@ def test_a_line_that_cannot_wait_is_named_and_left_alone_and_the_others_work(nod
 def test_units_are_named_as_systemd_names_them() -> None:
     paths = ["/", "/.a/.b", "/a-b/c d", "//a/./b/", "/ü\udcff", "/a\\b%i$x:_@", "/a\nb"]
     names = subprocess.run(["systemd-escape", "--path", *paths], capture_output=True, text=True, check=True).stdout
-    assert [generator.unit_name(path) for path in paths] == names.split()
+    assert [tables.unit_name(path) for path in paths] == names.split()

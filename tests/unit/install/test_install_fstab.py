@@ -23,7 +23,7 @@ FIELD = st.lists(WORDS | st.binary(max_size=3), min_size=1, max_size=4).map(b"".
 
 @given(st.lists(st.tuples(FIELD, FIELD), max_size=4))
 def test_no_name_in_fstab_breaks_the_generator_or_adds_a_setting(names: list[tuple[bytes, bytes]]) -> None:
-    lines = list(generator.parse(b"".join(b"%s /%s ext4 _netdev,x-enforcer 0 2\n" % pair for pair in names)))
+    lines = list(tables.parse(b"".join(b"%s /%s ext4 _netdev,x-enforcer 0 2\n" % pair for pair in names)))
     with tempfile.TemporaryDirectory() as place:
         list(generator.generate(lines, Path(place), Path(place), "/usr", ()))
         written = [line for file in Path(place).glob("*/60-*") for line in file.read_text().split("\n")]
@@ -34,7 +34,7 @@ def test_no_name_in_fstab_breaks_the_generator_or_adds_a_setting(names: list[tup
 def generated(place: Path, fstab: str) -> Path:
     """Run the generator with ``place`` for /etc. Returns the directory of its units."""
     (units := place / "units").mkdir()
-    list(generator.generate(list(generator.parse(fstab.encode())), units, units, "/usr", (), place))
+    list(generator.generate(list(tables.parse(fstab.encode())), units, units, "/usr", (), place))
     return units
 
 
@@ -101,7 +101,7 @@ def test_doctor_names_a_misspelt_option_and_a_line_that_cannot_wait(tmp_path: Pa
 
 def test_the_removal_says_what_becomes_of_each_line() -> None:
     options = (b"x-systemd.requires=enforcer-prepare@a.service", b"_netdev,x-enforcer", b"x-enforcer", b"defaults")
-    lines = list(generator.parse(b"".join(b"/dev/a /a ext4 %s\n" % each for each in options)))
+    lines = list(tables.parse(b"".join(b"/dev/a /a ext4 %s\n" % each for each in options)))
     required, remote, local = package.left_in_fstab(lines)
     assert required.startswith("/etc/fstab:1 requires a unit")
     assert remote.endswith("without a lease") and local.endswith("unless you add _netdev")

@@ -12,6 +12,7 @@ import pytest
 
 from enforcer import settings
 from enforcer._hold import udev
+from enforcer._next_boot import tables
 from enforcer.cli.arguments import parser
 from enforcer.cli.output import Output
 from enforcer.cli.verbs._switch import switch
@@ -53,7 +54,7 @@ class Node:
     def systemctl(self, command):
         self.under_gate += [" ".join(command[1:])] * self.pins.exists()
         if command[1] == "daemon-reload":
-            list(generator.generate([*generator.parse(FSTAB)], self.early, self.early, "/usr", (), self.root / "etc"))
+            list(generator.generate([*tables.parse(FSTAB)], self.early, self.early, "/usr", (), self.root / "etc"))
         elif command[1] == "stop":
             self.at_stop()
         return 0, {"list-jobs": "7 a.mount start waiting\n8 b.mount start waiting"}.get(command[1], "active")
@@ -155,7 +156,7 @@ def test_the_work_of_a_boot_without_the_gate_is_linear_in_the_lines_of_fstab(tmp
         (units := tmp_path / str(count)).mkdir()
         fstab = "\n".join(lines.format(1000 + number, "_netdev,x-enforcer") for number in range(count)).encode()
         with cProfile.Profile() as profile:
-            list(generator.generate([*generator.parse(fstab)], units, units, "/usr", ["enforcer=off"], tmp_path))
+            list(generator.generate([*tables.parse(fstab)], units, units, "/usr", ["enforcer=off"], tmp_path))
         return sum(each.callcount for each in profile.getstats())
 
     _, few, more, most = map(calls, (1, 10, 40, 70))
