@@ -45,7 +45,7 @@ from enforcer.install.ungated import _COMMAND, _is_alone, _switch_now
 SYSTEMDS_GENERATOR = "/usr/lib/systemd/system-generators/systemd-fstab-generator"
 _CRYPT_GENERATOR = "/usr/lib/systemd/system-generators/systemd-cryptsetup-generator"
 _HOLD = "udev/enforcer-hold"
-_EARLY_DAEMON = "usr/lib/systemd/system/enforcerd.service.d/10-early.conf"
+_EARLY_DAEMON = "systemd/system/enforcerd.service.d/10-early.conf"
 _TARGETS = ("local-fs", "remote-fs", "swap", "cryptsetup", "remote-cryptsetup")
 _ESCAPES = str.maketrans({" ": "\\040", "\t": "\\011", "\n": "\\012", "\\": "\\134"})
 _NO_DEFAULTS = ("[Unit]", "DefaultDependencies=no", "Conflicts=umount.target", "Before=umount.target")
@@ -208,7 +208,8 @@ def _serve_hold(lines: Sequence[Line], directory: Path, prefix: str, etc: Path) 
             return  # the site may start the daemon so late that these orders would make a cycle
         drop_in(directory, "enforcer-hold.service", "early", "[Unit]", "Before=sysinit.target")
         waiting = {*json.loads((etc / f"{_HOLD}.json").read_bytes())["waiting"]}
-        if (etc.parent / _EARLY_DAEMON).exists():
+        is_replaced = os.path.lexists(etc / _EARLY_DAEMON)  # the site's file may put the daemon after a mount
+        if (etc.parent / "usr/lib" / _EARLY_DAEMON).exists() and not is_replaced:
             # Local stacks start beside the daemon, which has the higher priority. Their mounts follow it anyway.
             waiting.update(line.device for line in lines if line.device)
         waiting.difference_update(needed)
