@@ -20,6 +20,11 @@ from enforcer.policy import spellings
 _ARRAY = re.compile(r"/dev/(?:md/(?:.*:)?|md|disk/by-id/md-name-(?:.*:)?|disk/by-id/md-uuid-)(.+)")
 
 
+def has_lost_its_disks(device: Device) -> bool:
+    """Tell whether nothing can be told of a device just now. A disk without an identity has its problem for good."""
+    return bool(device.problem) and not device.unidentified
+
+
 class Lines:
     """``arrays``: the UUID for each path that mdadm.conf names."""
 
@@ -32,7 +37,7 @@ class Lines:
         found = {}
         for path in sorted(paths):
             device = self._survey.finder.find(path)
-            device = None if device and device.problem and path in before else device  # a map may outlast its disks
+            device = None if device and has_lost_its_disks(device) and path in before else device
             below = tuple(self._below(device, path)) if device else ()
             if device and (self._survey.root / f"sys/dev/block/{device.dev}").exists():  # it may just have stopped
                 found[path] = below

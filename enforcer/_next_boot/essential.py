@@ -11,7 +11,8 @@ from enforcer._next_boot.tables import EARLY_TARGET
 
 Before = Callable[[str], Iterable[str]]  # the units that systemd starts after a unit
 
-_OF_STORE = r"etcd|etcd-member|k3s|k3s-agent|rke2-server|rke2-agent|corosync|corosync-qdevice|sanlock|wdmd"
+_OF_STORE = r"etcd|k3s|rke2|corosync|sanlock|wdmd"
+_JOBS = r"backup|snapshot|defrag|restore|export|notify"
 _OF_KUBELET = r"kubelet|containerd|crio|cri-docker|docker"
 _OF_OTHERS = r"pacemaker|sbd|pcsd|dlm|lvmlockd|enforcerd?|sshd?|dbus|getty|serial-getty|console-getty|polkit|user"
 _OF_NETWORK = r"systemd|NetworkManager|networking|iscsid|open-iscsi|multipathd|dnsmasq|named|unbound|nscd|nslcd|sssd"
@@ -42,7 +43,8 @@ def data_paths(*, kubelet: bool) -> dict[str, str]:
 
 def serves_store(unit: str, *, kubelet: bool) -> bool:
     """Tell whether a lease store may need a service. One such as etcd-backup only has its name."""
-    return bool(re.fullmatch(rf"({_OF_STORE}{f'|{_OF_KUBELET}' * kubelet})(@.*)?\.service", unit))
+    names = rf"({_OF_STORE})(-[^@]*)?" + f"|{_OF_KUBELET}" * kubelet  # the installer of k3s appends a name of the site
+    return bool(re.fullmatch(rf"({names})(@.*)?\.service", unit)) and not re.search(_JOBS, unit.partition("@")[0])
 
 
 def is_essential(unit: str, before: Before, *, kubelet: bool = True) -> bool:

@@ -33,6 +33,8 @@ class Note(NamedTuple):
     policy: Mapping[str, str] = {}  # a digest for each place of the policy that was judged
     refuses: bool = True  # a rule or default of that policy can refuse
     pacemaker: bool = False
+    # The lines that a unit uses before the network or Pacemaker. They are ``needed`` until their disks are leased.
+    used_early: Mapping[str, str] = {}
 
     def text(self) -> str:
         return json.dumps({"schema": 1, **self._asdict()}, indent=1, sort_keys=True) + "\n"
@@ -67,12 +69,13 @@ def read(root: Path) -> Note | None:
         texts = {name: {key: str(x) for key, x in body[name].items()} for name in ("disks", "needed", "policy")}
         users = {target: [*map(str, units)] for target, units in body["users"].items()}
         units = {target: [str(a), str(b), str(c)] for target, (a, b, c) in body["units"].items()}
+        used_early = {target: str(unit) for target, unit in body.get("used_early", {}).items()}
         refuses, pacemaker = bool(body["refuses"]), bool(body["pacemaker"])
     except (FileNotFoundError, NotADirectoryError):
         return None
     except (OSError, ValueError, LookupError, TypeError, AttributeError):
         return Note()
-    return Note(texts["disks"], texts["needed"], users, units, texts["policy"], refuses, pacemaker)
+    return Note(texts["disks"], texts["needed"], users, units, texts["policy"], refuses, pacemaker, used_early)
 
 
 def obstacles(lines: Sequence[Line], note: Note, prefix: str) -> dict[Line, str]:

@@ -48,7 +48,7 @@ class NoteFile:
         """Add the policy that the next start would read, because an edit may be followed by a reboot and no reload."""
         if (digests := note.digests(self._places)) != self._next[0]:
             self._next = digests, ()
-            with contextlib.suppress(EnforcerError):  # the next daemon would not start
+            with contextlib.suppress(EnforcerError):  # the next daemon would start with the one in force
                 self._next = digests, (parse.load(self._places),)
         return Policies((in_force, *(each for each in self._next[1] if each.digest != in_force.digest)), digests)
 
@@ -74,8 +74,9 @@ class NoteFile:
 
     def last_services(self, boot: Boot) -> Services:
         before, targets = self.read(), {line.target for line in boot.lines}
-        needed = {path: who for path, who in before.needed.items() if path in targets}
-        return Services(needed, {target: units for target, units in before.users.items() if target in targets})
+        early = {target: unit for target, unit in before.used_early.items() if target in targets}
+        needed = {path: who for path, who in before.needed.items() if path in targets and who != early.get(path)}
+        return Services(needed, {target: units for target, units in before.users.items() if target in targets}, early)
 
     def write(self, made: Note) -> None:
         """Replace the note if it differs. A node without the generator gets none, so no command relies on it."""

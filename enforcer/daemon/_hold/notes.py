@@ -7,13 +7,14 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
+from enforcer._hold.lines import has_lost_its_disks
 from enforcer._hold.survey import Survey
 from enforcer._next_boot import note
 from enforcer._next_boot.boot import Boot, is_remote
 from enforcer._next_boot.check import needed_by_files, needs_lease
 from enforcer._next_boot.layers import VOLUME, ByDevice, Layer
 from enforcer._next_boot.note import LEASED, LOCAL, MANAGED, Note
-from enforcer._next_boot.tables import Line
+from enforcer._next_boot.tables import Bond, Line, dependents
 from enforcer.cluster.manager._named_devices import volume_at
 from enforcer.daemon._hold.services import Services
 from enforcer.policy.engine import guards
@@ -46,9 +47,13 @@ def make(survey: Survey, boot: Boot, held: ByDevice, facts: Facts, before: Note)
         need = _need(line, survey, held.get(line.disk, ()), facts, before)
         if need and disks.get(line.disk, LOCAL) == LOCAL:
             disks[line.disk] = need
-    needed = {**facts.services.needed, **needed_by_files(survey.root, boot)}
+    # The gate would refuse such a line that early. So it waits all the same, and its stack stays held.
+    leased = dependents((x for x in boot.lines if disks.get(x.disk, LOCAL) != LOCAL), boot.lines, Bond.FOLLOWS)
+    late, used_early = {line.target for line in leased}, facts.services.used_early
+    needed = {target: unit for target, unit in used_early.items() if target not in late}
+    needed |= {**facts.services.needed, **needed_by_files(survey.root, boot)}
     refuses = any(map(can_refuse, facts.policies.judged))
-    made = Note(disks, needed, facts.services.users, {}, facts.policies.digests, refuses, facts.pacemaker)
+    made = Note(disks, needed, facts.services.users, {}, facts.policies.digests, refuses, facts.pacemaker, used_early)
     cannot = note.obstacles(boot.lines, made, sys.prefix)
     units = {
         line.target: (line.source, line.fstype, "nofail" if boot.starter(line) else "noauto")
@@ -66,7 +71,7 @@ def _need(line: Line, survey: Survey, layers: Sequence[Layer], facts: Facts, bef
     device, old = survey.finder.find(line.disk), before.disks.get(line.disk, "")
     if any(not layer.is_plain for layer in layers):
         is_leased = True
-    elif device and not (device.problem and old in (LEASED, MANAGED)):  # a map may outlast its disks
+    elif device and not (has_lost_its_disks(device) and old in (LEASED, MANAGED)):
         seen = survey.devices[device.dev]
         is_leased = any(needs_lease(policy, guards(policy, *seen), line) for policy in facts.policies.judged)
     elif old in (LEASED, MANAGED):

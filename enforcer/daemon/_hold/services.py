@@ -26,10 +26,11 @@ class Manager(Protocol):
 
 
 class Services(NamedTuple):
-    """The fields ``needed`` and ``users`` of a note, as far as services decide them."""
+    """These fields of a note, as far as services decide them."""
 
     needed: Mapping[str, str]
     users: Mapping[str, Sequence[str]]
+    used_early: Mapping[str, str]
 
 
 def find(
@@ -73,19 +74,22 @@ def find(
     def precedes_pacemaker(unit: str) -> bool:
         return before.pacemaker and _PACEMAKER in essential.with_followers(unit, followers)
 
-    needed, users = {}, {}
+    needed, users, used_early = {}, {}, {}
     for line in (line for line in lines if line.target.startswith("/")):
         now = [*owners.get(line.target, ())]
         seen = {*before.users.get(line.target, ()), *(unit for owner in now for unit in starters(owner))}
         if waiting := sorted(filter(may_wait, seen)):
             users[line.target] = waiting
         using = [owner.name for owner in now if owner.kind is Kind.UNIT and owner.name.endswith(".service")]
-        if (old := before.needed.get(line.target, "")).endswith(".service") and is_installed(old):
+        old = before.needed.get(line.target) or before.used_early.get(line.target, "")
+        if old.endswith(".service") and is_installed(old):
             is_judged = line.target in owners and manager.get(old, "ActiveState") == "active"
             using += [old] * (not is_judged and manager.get(old, "Type", "Service") != "oneshot")
-        # A line that waits for Pacemaker's answer cannot come before it either.
-        ordered = (each for each in followers(line.unit) if precedes_store(each) or precedes_pacemaker(each))
-        if unit := next(itertools.chain((x for x in using if precedes_store(x) or precedes_network(x)), ordered), ""):
+        ordered = followers(line.unit)
+        if unit := next(filter(precedes_store, (*using, *ordered)), ""):
             needed[line.target] = unit
-    early = early_followers((line for line in lines if line.disk), lines, followers)
-    return Services(needed | {line.target: unit for line, unit in early.items()}, users)
+        elif unit := next(itertools.chain(filter(precedes_network, using), filter(precedes_pacemaker, ordered)), ""):
+            used_early[line.target] = unit
+    for line in (line for line in lines if line.disk):  # one by one, because a line that stays early moves no others
+        needed |= {each.target: unit for each, unit in early_followers([line], lines, followers).items()}
+    return Services(needed, users, {target: unit for target, unit in used_early.items() if target not in needed})

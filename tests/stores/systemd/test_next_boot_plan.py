@@ -129,6 +129,28 @@ def test_under_the_hold_the_limit_of_a_local_device_runs_only_once_an_early_daem
         assert [x for x in "yb" if "enforcerd.service" in node.of(f"dev-sd{x}.device", "After")] == ["y"]
 
 
+def test_under_the_hold_a_daemon_may_follow_the_filesystem_of_its_log():
+    with installed() as node:
+        node.put(layout.EARLY[1:], layout.early().text)
+        node.put(layout.NOT_EARLY[1:], "[Unit]\nRequiresMountsFor=/local/log")
+        node.put("etc/systemd/system/boot.target.d/more.conf", "[Unit]\nWants=enforcerd.service")
+        node.put("etc/udev/enforcer-hold.conf", "")
+        node.put("etc/udev/enforcer-hold.json", '{"waiting": []}')
+        noting(node, {"/dev/sdy": LOCAL}).boot("/dev/sda / ext4\n/dev/sdy /local ext4 defaults 0 2")
+        assert {"local.mount", "enforcerd.service"} <= {*started(node)}
+
+
+def test_a_line_stays_early_if_a_drop_in_puts_a_local_line_after_it():
+    fstab, needed = "/dev/sdx /srv/db ext4 defaults 0 2\n/dev/sdy /local ext4 defaults 0 2", None
+    for _ in range(2):
+        with installed() as node:
+            node.put("etc/systemd/system/local.mount.d/a.conf", "[Unit]\nRequiresMountsFor=/srv/db")
+            (noting(node, {"/dev/sdx": LEASED, "/dev/sdy": LOCAL}, needed=needed) if needed else node).boot(fstab)
+            manager = SimpleNamespace(get=lambda unit, key, *_, at=node: at.of(unit, key.replace("tPath", "t Path")))
+            needed = services.find(node.top, tables.read(node.top / "etc/fstab"), {}, manager, Note()).needed
+            assert needed == {"/srv/db": "local.mount"}
+
+
 def test_without_the_gate_a_leased_line_is_left_out_and_one_that_the_note_does_not_know_is_not():
     with installed() as node:
         noting(node, {"/dev/sdx": LEASED}).boot("/dev/sdx /srv/db ext4\n/dev/sdz /new ext4", "enforcer=off")

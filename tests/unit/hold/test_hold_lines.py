@@ -297,7 +297,7 @@ def found(users, units=None, before=None):
 def test_a_user_is_remembered_while_it_is_installed_unless_pacemaker_or_a_login_needs_it():
     before = {"vms.service": ["pacemaker.service"], "ldap.service": ["nss-user-lookup.target"]}
     first = found(["db", "vms", "ldap", "ssh", "pacemaker"], Units(before))
-    assert first == ({}, {"/srv": ["db.service"]})
+    assert first == ({}, {"/srv": ["db.service"]}, {})
     assert found(None, before=Note(users=first.users)) == first
     assert found([], Units(db="removed"), Note(users=first.users)).users == {}
 
@@ -309,24 +309,46 @@ def test_a_line_that_etcd_uses_is_needed_until_etcd_runs_without_it():
     assert found([], before=Note(needed=needed)).needed == {}
 
 
-def test_a_line_is_needed_if_its_user_comes_before_the_network_or_it_comes_before_the_store_or_pacemaker():
-    assert found(["vpn"], Units({"vpn.service": ["network-online.target"]})).needed == {"/srv": "vpn.service"}
-    for last, pacemaker in (("etcd", False), ("pacemaker", True)):
-        before = {"srv.mount": ["certs.service"], "certs.service": [f"{last}.service"]}
-        assert found([], Units(before), Note(pacemaker=pacemaker)).needed == {"/srv": "certs.service"}
+@pytest.mark.parametrize("store", ["etcd", "etcd-main", "etcd@main", "k3s-prod"])
+def test_a_line_is_needed_if_it_comes_before_the_store(store):
+    before = {"srv.mount": ["certs.service"], "certs.service": [f"{store}.service"]}
+    assert found([], Units(before)).needed == {"/srv": "certs.service"}
+
+
+def test_a_line_is_used_early_if_its_user_comes_before_the_network_or_it_comes_before_pacemaker():
+    assert found(["vpn"], Units({"vpn.service": ["network-online.target"]}))[::2] == ({}, {"/srv": "vpn.service"})
+    before = {"srv.mount": ["certs.service"], "certs.service": ["pacemaker.service"]}
+    assert found([], Units(before), Note(pacemaker=True))[::2] == ({}, {"/srv": "certs.service"})
+
+
+def test_an_early_user_keeps_a_local_line_from_being_promoted_but_takes_no_leased_one_out_of_the_hold(node):
+    node.link(node.assemble(node.disk("sda")), "disk/by-uuid/1"), node.link(node.disk("sdb"), B[5:])
+    node.has({"etc/fstab": "/dev/md/books /a xfs\n/a/x /x none bind\nLABEL=b /b xfs"}).policy(ONLY_A).stop()
+    early = dict.fromkeys(("/a", "/x", "/b"), "vpn.service")
+    node.has({note.FILE: Note(needed=early, used_early=early).text()}).start()
+    assert noted(node).used_early == early and early.keys() & noted(node).needed.keys() == {"/b"}
+    assert waiting(node) == ["/a"] and node.verdicts("sda") == "hold" and node.found() == []
+
+
+def test_the_line_of_a_disk_without_an_identity_is_local_again_once_its_rule_is_off(node):
+    node.link(node.disk("sda"), A[5:])
+    for file in ("device/vpd_pg83", "device/wwid"):
+        (node.dirs["sda"] / file).unlink(missing_ok=True)
+    assert noted(node.has({"etc/fstab": "LABEL=a /a xfs"}).policy(rule("enforce", "/dev/sda"))).disks == {A: LEASED}
+    assert noted(node.policy(rule("off", "/dev/sda"), rule("enforce", wwn("sdb")))).disks == {A: LOCAL}
 
 
 def test_a_service_that_pacemaker_has_started_makes_no_line_needed():
     units = Units({"srv.mount": ["db.service"], "db.service": ["pacemaker.service"]})
     drop_ins, get = ["/run/systemd/system/db.service.d/50-pacemaker.conf"], units.get
     units.get = lambda unit, key, *_: drop_ins if key == "DropInPaths" else get(unit, key)
-    assert found(["db"], units, Note(pacemaker=True)).needed == {}
+    assert found(["db"], units, Note(pacemaker=True))[::2] == ({}, {})
 
 
 def test_neither_a_backup_of_etcd_nor_an_order_after_all_filesystems_makes_a_line_needed():
     before = {"srv.mount": ["etcd-backup.service", "local-fs.target", "remote-fs.target"]}
     before |= {"local-fs.target": ["etcd.service"], "remote-fs.target": ["etcd.service"]}
-    assert found(["etcd-backup"], Units(before)) == ({}, {"/srv": ["etcd-backup.service"]})
+    assert found(["etcd-backup"], Units(before)) == ({}, {"/srv": ["etcd-backup.service"]}, {})
 
 
 def test_a_line_is_needed_if_systemd_orders_it_before_an_early_target():
