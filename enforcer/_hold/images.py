@@ -53,7 +53,11 @@ _OWN_FILES = (SCRIPT, IN_IMAGE, LIST, _OF_INITRAMFS_TOOLS, _DRACUT_MODULES)
 _WANTED = re.compile("|".join((stages.FILES, *_OWN_FILES)))
 _DRIVER = re.compile(r".*/modules/.*/([^/]+)\.ko(?:\.\w+)?")
 _ONLY_NAMED = re.compile("|".join((*_SQUASHED, _DRIVER.pattern)))
-_FOR_STORAGE = re.compile(rb"btrfs|clevis|crypt|dmraid|fcoe|iscsi|lvm|mdraid|multipath|nbd|nfs|nvmf|zfs")
+_FOR_STORAGE = {  # the modules of dracut that find a root, each with the driver of such a root
+    **{name: name for name in ("btrfs", "nbd", "nfs", "zfs")},
+    **{"clevis": "dm_crypt", "crypt": "dm_crypt", "dmraid": "dm_mod", "lvm": "dm_mod", "multipath": "dm_multipath"},
+    **{"fcoe": "libfcoe", "iscsi": "scsi_transport_iscsi", "mdraid": "md_mod", "nvmf": "nvme_fabrics"},
+}
 _UNANNOUNCED = "var/lib/enforcer/unannounced"
 _KDUMP_SETTINGS = "var/lib/kdump/initramfs-tools"  # the kernel hook of kdump-tools writes them
 _UPDATE_SETTINGS = "etc/initramfs-tools/update-initramfs.conf"
@@ -109,7 +113,7 @@ def _read(image: Image, host: str, scratch: Path | None, _version: tuple[int, ..
         return Contents(str(error))
     drivers = frozenset(found[1].replace("-", "_") for path in files if (found := _DRIVER.fullmatch(path)))
     files = {path: data for path, data in files.items() if not _DRIVER.fullmatch(path)}
-    modules = frozenset(map(os.fsdecode, filter(_FOR_STORAGE.fullmatch, files.get(_DRACUT_MODULES, b"").split())))
+    modules = frozenset(_FOR_STORAGE.keys() & os.fsdecode(files.get(_DRACUT_MODULES, b"")).split())
     with tempfile.TemporaryDirectory(dir=scratch) as place:
         for path, data in files.items():
             file = Path(place, path)
@@ -161,7 +165,9 @@ class Standard:
         An image may have been built with options, or with a driver that its kernel no longer has.
         """
         loaded = {line.partition(" ")[0] for line in text_of(self._root / "proc/modules").splitlines()}
-        return sorted((old.modules - new.modules) | ((old.drivers - new.drivers) & loaded))
+        # Unlike /proc/modules, /sys/module also has the built-in drivers, such as md_mod on Red Hat.
+        used = {x for x in old.modules - new.modules if (self._root / "sys/module" / _FOR_STORAGE[x]).exists()}
+        return sorted(used | ((old.drivers - new.drivers) & loaded))
 
     def marker(self, image: Image) -> Path:
         """Name the file that exists from the replacement of an image until its copies are updated too."""

@@ -154,10 +154,16 @@ def test_the_boot_loaders_hooks_get_the_new_image_under_its_name(node, in_image)
     ],
 )
 def test_an_image_that_would_lose_what_finds_the_root_is_replaced_only_on_request(node, old, lost):
-    node.has({"proc/modules": "zfs 1 0\n"}).build({"usr/lib/modules/6.12/kernel/floppy.ko": "", **old})
+    node.has({"proc/modules": "zfs 1 0\n", "sys/module/dm_multipath/refcnt": "1"})
+    node.build({"usr/lib/modules/6.12/kernel/floppy.ko": "", **old})
     before = content(node)
     assert f"lacks {lost};" in reload(node)["warnings"][0] and content(node) == before and node.found()
     assert node.run("setup", "--hold").code == 0 and node.found() == []
+
+
+def test_a_generic_image_is_rebuilt_without_the_modules_whose_drivers_nothing_has_loaded(node):
+    node.build({"usr/lib/dracut/modules.txt": "btrfs\ncrypt\niscsi\nnfs\n"})
+    assert reload(node)["rebuilt"] == [str(node.root / IMAGE)] and node.found() == []
 
 
 def test_a_failed_hook_is_a_finding_until_a_reload_has_run_it_again(node):
