@@ -80,6 +80,7 @@ make-bcache -B {AT["btrfs1"]} -C {AT["cache"]} -b 64k > /dev/null; udevadm settl
 mkfs.btrfs -q -L two -d raid0 {AT["btrfs0"]} /dev/bcache[0-9]*
 mkfs.ext4 -q -U {ROOT} /dev/own/root; mkfs.ext4 -q /dev/mapper/luks-{LUKS}
 vgcreate small {AT["small"]}; lvcreate -y -n v -L 100m small
+udevadm trigger -w /dev/md/early; ls /dev/disk/by-label/early  # udev watches no device while it handles its event
 """
 COPY = """
 rm -rf /usr/share/doc /usr/share/locale /usr/share/man /var/cache/* /var/lib/apt /root/*; cp -ax / /mnt
