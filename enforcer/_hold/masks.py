@@ -21,7 +21,7 @@ def rules_of(policy: Policy) -> list[str]:
     for rule in policy.rules:
         if rule.mode is RuleMode.ENFORCE:
             found += (f"{Verdict.HOLD}:{each}" for each in _patterns(rule))
-        elif rule.on.issuperset(RULE_USES) and rule.match.subject.empty and not rule.match.fstype + rule.match.target:
+        elif rule.decides_all:
             found += (f"{Verdict.FREE}:{each}" for each in _patterns(rule))
     return found
 

@@ -20,7 +20,7 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import Device, ResourceId, Resources
 from enforcer.policy.engine import Facts, guards
 from enforcer.policy.match import Answer, match_device, rules_about_device
-from enforcer.policy.rules import RULE_USES, Policy, RuleMode
+from enforcer.policy.rules import Policy, RuleMode
 
 if TYPE_CHECKING:
     from enforcer.storage.disk_access import DiskAccess
@@ -185,8 +185,7 @@ def _deciders(policy: Policy, device: Device, facts: Facts) -> tuple[str, ...]:
     for rule in rules_about_device(policy, device):
         if fits := match_device(rule, device):
             names.append(rule.id)
-        narrowed = rule.match.fstype or rule.match.target or not rule.match.subject.empty
-        if fits is Answer.YES and rule.on.issuperset(RULE_USES) and not narrowed:
+        if fits is Answer.YES and rule.decides_all:
             return tuple(names)
     entry = guards(policy, device, facts)
     return (*names, entry.default) if entry.guarded and entry.default else tuple(names)

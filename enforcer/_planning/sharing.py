@@ -13,7 +13,7 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import LOOK_LOCAL, UNKNOWN_TRANSPORT, Device, ResourceId
 from enforcer.policy.engine import Facts, Guarding, guards
 from enforcer.policy.match import Answer, match_device, rules_about_device
-from enforcer.policy.rules import RULE_USES, Policy, Rule, RuleMode
+from enforcer.policy.rules import Policy, Rule, RuleMode
 
 if TYPE_CHECKING:
     from enforcer.storage.disk_access import DiskAccess
@@ -78,8 +78,7 @@ class Sharing:
             for rule in rules_about_device(policy, named):
                 if fits := match_device(rule, named):
                     found.setdefault(rule.id, []).append(device)
-                is_narrow = rule.match.fstype or rule.match.target or not rule.match.subject.empty
-                if fits is Answer.YES and rule.mode is RuleMode.OFF and rule.on >= set(RULE_USES) and not is_narrow:
+                if fits is Answer.YES and rule.mode is RuleMode.OFF and rule.decides_all:
                     break
         return found
 

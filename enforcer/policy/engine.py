@@ -101,6 +101,7 @@ class Guarding:
     default: str = ""
     reason: str = ""
     trouble: str = ""  # why no lease of the device would keep other nodes off
+    enforced_by: Rule | None = None  # the first rule that enforces, although a default may be stricter
 
 
 class FsHandling(IntEnum):
@@ -274,6 +275,7 @@ def guards(policy: Policy, device: Device, facts: Facts = NO_FACTS) -> Guarding:
     if strictest.action is PolicyVerdict.PERMIT:
         return Guarding(False, rule=strictest.rule, default=strictest.default, reason=strictest.reason)
     nameless = (each.reason for each in candidates if each.nameless and each.mode is strictest.mode)
+    enforcing = (policy.rule(each.rule) for each in candidates if each.rule and each.mode is RuleMode.ENFORCE)
     return Guarding(
         True,
         errno=strictest.errno,
@@ -282,7 +284,28 @@ def guards(policy: Policy, device: Device, facts: Facts = NO_FACTS) -> Guarding:
         default=strictest.default,
         reason=strictest.reason,
         trouble=next(nameless, ""),
+        enforced_by=next(enforcing, None),
     )
+
+
+def strictest_guard(found: Iterable[Guarding | None]) -> Guarding | None:
+    """Choose among the guards of several maps. Returns None if none of them is guarded."""
+    guarded = (each for each in found if each and each.guarded)
+    return min(guarded, key=lambda each: (each.audit, each.enforced_by is None), default=None)
+
+
+def guard_below(of_map: Guarding | None, of_disk: Guarding) -> Guarding:
+    """Say how a disk is guarded for a table of this map.
+
+    Only a rule of the map ends the trial of an audited disk. A default may guard the map just because the disk's own
+    rule does not name it.
+    """
+    if of_map is None or not of_disk.guarded:
+        return of_map or of_disk
+    if of_disk.audit and (rule := of_map.enforced_by):
+        by_rule = replace(of_map, errno=rule.errno, rule=rule.id, default="", reason=f"rule {rule.id} wants a lease")
+        return of_map if of_map.rule else by_rule
+    return of_disk
 
 
 def left_to_multi_attached(policy: Policy, device: Device, facts: Facts) -> bool:
@@ -328,12 +351,11 @@ def _possible(policy: Policy, device: Device, facts: Facts) -> Iterator[Decision
     open_uses = set(RULE_USES)  # uses that no rule has surely decided yet
     for rule in rules_about_device(policy, device):
         about = match_device(rule, device)
-        if about is Answer.NO or not rule.on & open_uses:
+        if about is Answer.NO or not rule.uses & open_uses:
             continue
         yield _by_rule(policy, rule, device, facts)
-        if about is Answer.YES and rule.match.subject.empty:
-            narrowed = rule.match.fstype or rule.match.target
-            open_uses -= frozenset() if narrowed else rule.on
+        if about is Answer.YES and not rule.is_narrow:
+            open_uses -= rule.uses
     if open_uses:
         yield _by_default(policy, device, facts)
 

@@ -118,7 +118,7 @@ def _decides_for(other: Rule, rule: Rule, kind: UseKind) -> bool:
 
 def conditions_covered(other: Rule, rule: Rule, kind: UseKind) -> bool:
     """The same for a device that both rules are about."""
-    if kind not in other.on:
+    if kind not in other.uses:
         return False
     wide, narrow = other.match, rule.match
     if wide.source or narrow.source:

@@ -48,11 +48,9 @@ def decide_loop(policy: Policy, intent: Intent) -> Decision:
 
 def _about(rule: Rule, device: Device) -> Answer:
     """Whether the rule decides for every loop device on this device, for some, or for none."""
-    if UseKind.LOOP not in rule.on:
+    if UseKind.LOOP not in rule.uses:
         return Answer.NO
-    match = rule.match
-    everybody = match.subject.empty and not match.fstype and not match.target
-    return min(match_device(rule, device), Answer.YES if everybody else Answer.PERHAPS)
+    return min(match_device(rule, device), Answer.PERHAPS if rule.is_narrow else Answer.YES)
 
 
 def _strictest(rules: Iterable[tuple[Rule, Answer]]) -> Rule | None:
@@ -60,6 +58,7 @@ def _strictest(rules: Iterable[tuple[Rule, Answer]]) -> Rule | None:
     strictest: Rule | None = None
     for rule, matches in rules:
         refuses = matches is not Answer.NO and rule.verdict is RuleVerdict.REFUSE and rule.mode is not RuleMode.OFF
+        refuses &= UseKind.LOOP in rule.on  # a rule against writing opens has nothing against a read-only loop device
         if refuses and (strictest is None or (strictest.mode, rule.mode) == (RuleMode.AUDIT, RuleMode.ENFORCE)):
             strictest = rule
         if matches is Answer.YES:

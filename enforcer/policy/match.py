@@ -201,7 +201,7 @@ def has_rule(policy: Policy, device: Device) -> bool:
 
 def conditions(rule: Rule, intent: Intent) -> Iterator[tuple[str, Answer]]:
     """Each condition of a rule by its key in the policy file, and whether it holds."""
-    yield "on", Answer.YES if intent.kind in rule.on else Answer.NO
+    yield "on", Answer.YES if intent.kind in rule.uses else Answer.NO
     if intent.device is not None:
         yield "device", _by_name(rule, intent.device)
     else:

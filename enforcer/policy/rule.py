@@ -15,6 +15,9 @@ from enforcer.model.resource import UseKind
 from enforcer.policy.steps import Step
 from enforcer.policy.words import Word
 
+# What ``on`` may hold. An umount is never refused: it gives back what others wait for.
+RULE_USES = tuple(kind for kind in UseKind if kind is not UseKind.UMOUNT)
+
 
 class RuleMode(StrEnum):
     """What a rule does when it decides."""
@@ -128,3 +131,19 @@ class Rule:
     pool_lease: bool = True  # md, ZFS and their like need the lease of the whole array or pool
     copy: bool = False  # its LUNs are copies that the storage has made, with the marks and UUIDs of their origins
     never_waits: bool = False  # it says wait = "0s". That is not in the digest, which older versions must share
+
+    @property
+    def uses(self) -> frozenset[UseKind]:
+        """The uses that the rule decides: ``on``, and the loop devices that begin with an open that it decides."""
+        covers_loops = UseKind.WRITE_OPEN in self.on and self.mode is not RuleMode.OFF
+        return self.on | {UseKind.LOOP} if covers_loops else self.on
+
+    @property
+    def is_narrow(self) -> bool:
+        """True if it leaves some callers, types or mount points of its devices to later rules."""
+        return bool(self.match.fstype or self.match.target) or not self.match.subject.empty
+
+    @property
+    def decides_all(self) -> bool:
+        """True if it leaves no use of its devices to later rules and defaults."""
+        return not self.is_narrow and self.uses.issuperset(RULE_USES)

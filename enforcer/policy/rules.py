@@ -14,10 +14,20 @@ from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field, fields, replace
 from enum import StrEnum
 
-from enforcer.model.resource import UseKind
 from enforcer.policy import spellings
 from enforcer.policy.index import RuleIndex
-from enforcer.policy.rule import ANYBODY, Mask, Match, OnUmount, Rule, RuleMode, RuleVerdict, Subject, UidMask
+from enforcer.policy.rule import (
+    ANYBODY,
+    RULE_USES,
+    Mask,
+    Match,
+    OnUmount,
+    Rule,
+    RuleMode,
+    RuleVerdict,
+    Subject,
+    UidMask,
+)
 from enforcer.policy.steps import Step, StepKind
 from enforcer.policy.words import Word
 
@@ -46,9 +56,6 @@ __all__ = [
 
 MAX_DEADLINE_S = 30.0  # a sleeping BPF program stalls RCU Tasks Trace: nothing may wait longer
 DEFAULT_DEADLINE_S = 20.0
-
-# What ``on`` may hold. An umount is never refused: it gives back what others wait for.
-RULE_USES = tuple(kind for kind in UseKind if kind is not UseKind.UMOUNT)
 
 
 class SiteMode(StrEnum):

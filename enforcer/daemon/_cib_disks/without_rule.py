@@ -69,11 +69,7 @@ class WithoutRule:
 def _is_exempt(policy: Policy, device: Device) -> bool:
     """Tell whether a rule means to leave an unguarded disk open. One for a type, a place or a program does not."""
     rules = (rule for rule in rules_about_device(policy, device) if match_device(rule, device) is not Answer.NO)
-    for rule in rules:
-        is_narrow = rule.match.fstype or rule.match.target or not rule.match.subject.empty
-        if not is_narrow and (rule.match.needs_device or UseKind.MOUNT in rule.on):
-            return True
-    return False
+    return any(not rule.is_narrow and (rule.match.needs_device or UseKind.MOUNT in rule.on) for rule in rules)
 
 
 def _is_disk(device: Device, known: Mapping[DevNum, Known]) -> bool:

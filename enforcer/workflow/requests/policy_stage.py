@@ -20,7 +20,9 @@ from enforcer.policy.engine import (
     Guarding,
     PolicyVerdict,
     decide,
+    guard_below,
     guards,
+    strictest_guard,
     under_guard,
 )
 from enforcer.policy.loops import decide_loop
@@ -43,15 +45,6 @@ def _is_path_probe(request: Request) -> bool:
     entry = request.entry
     probes = entry.op is abi.Op.FILE_OPEN and _EXCLUSIVE_READ in entry.flags
     return probes and request.caller.exe.endswith("/multipath")
-
-
-def _strictest_guard(found: Iterable[Guarding | None]) -> Guarding | None:
-    return min((each for each in found if each and each.guarded), key=lambda each: each.audit, default=None)
-
-
-def _outranks(of_map: Guarding, of_disk: Guarding) -> bool:
-    """True if the map's guard applies: the disk is unguarded, or only audited while a rule enforces on the map."""
-    return not of_disk.guarded or (of_disk.audit and not of_map.audit and bool(of_map.rule))
 
 
 def _can_be_leased(device: Device, facts: Facts) -> bool:
@@ -151,17 +144,17 @@ class PolicyStage:
         diskless = known is not None and not known.device.resources
         above = self._guarding_in_use(each.dev for each in self._devices.above(named.dev)) if diskless else None
         if load is None:
-            return _strictest_guard([above, self._guarding_in_use([named.dev])])
+            return strictest_guard([above, self._guarding_in_use([named.dev])])
         if above is None and load.passive and (known is None or not known.device.below):
             return None  # its first table: whoever opens it is judged
         coming = load.as_rules_see_it(named)
-        return _strictest_guard([above, guards(self._policy.now, coming, self._devices.facts(coming, coming.problem))])
+        return strictest_guard([above, guards(self._policy.now, coming, self._devices.facts(coming, coming.problem))])
 
     def _guarding_in_use(self, maps: Iterable[DevNum]) -> Guarding | None:
         """Find the strictest guard of those in use. One that only says that a map is unknown means no other disk."""
         known, uses = self._devices.known, self._devices.uses
         used = (known[dev].guarding for dev in maps if dev in known and uses.in_use(dev))
-        return _strictest_guard(each for each in used if each.default != "unknown")
+        return strictest_guard(each for each in used if each.default != "unknown")
 
     def _decide(self, policy: Policy, intent: Intent, facts: Facts, found: Found, of_map: Guarding | None) -> Decision:
         decision = decide(policy, intent, facts)
@@ -171,10 +164,9 @@ class PolicyStage:
         known = self._devices.known.get(intent.device.dev) if intent.device else None
         if known is None:
             return decision
-        guarding = known.guarding
         # A device without a disk has no lease to take, such as the error map on which LVM puts a lost leg.
-        if of_map and known.device.resources and not known.device.system and _outranks(of_map, guarding):
-            guarding = of_map
-            if decision.mode is RuleMode.AUDIT:  # an audited refusal would be enforced now; the map only needs a lease
-                decision = replace(decision, action=PolicyVerdict.PERMIT, forbidden=False, nameless=False, message="")
+        guarding = guard_below(of_map if known.device.resources and not known.device.system else None, known.guarding)
+        if guarding is not known.guarding and decision.mode is RuleMode.AUDIT:
+            # An audited refusal would be enforced now, and the map only needs a lease.
+            decision = replace(decision, action=PolicyVerdict.PERMIT, forbidden=False, nameless=False, message="")
         return under_guard(decision, guarding, facts.unresolved or known.device.problem)

@@ -12,6 +12,7 @@ from policy_samples import CALLER, LUN_A, LUN_B, device, intent, policy, rule
 from enforcer.model.intent import Source
 from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.policy.engine import Facts, FsHandling, PolicyVerdict, decide, guards, kernel_fstypes
+from enforcer.policy.loops import against_loops, decide_loop
 from enforcer.policy.match import NETWORK_LIKE
 from enforcer.policy.rules import (
     RULE_USES,
@@ -244,3 +245,23 @@ class TestTypesWithoutDevice:
         assert (table["nfs"], table["nfs4"]) == (FsHandling.PERMIT, FsHandling.ASK_REFUSE_DEAD)
         narrow = replace(off, match=replace(off.match, subject=Subject(uid=UidMask(0))))
         assert kernel_fstypes(policy(narrow, on), [])["nfs"] is FsHandling.ASK_REFUSE_DEAD
+
+
+class TestLoopFollowsWriteOpen:
+    WRITING = frozenset(RULE_USES) - {UseKind.LOOP}
+    SHARED = Facts(frozenset({"node-2"}))
+
+    @pytest.mark.parametrize("mode", [RuleMode.AUDIT, RuleMode.ENFORCE])
+    @pytest.mark.parametrize("later", [(), (rule("all", verdict=RuleVerdict.REFUSE),)])
+    def test_the_rule_guards_its_disk_itself(self, mode, later) -> None:
+        some = policy(rule("san", on=self.WRITING, mode=mode), *later)
+        guarding = guards(some, device(LUN_A), self.SHARED)
+        assert (guarding.rule, guarding.audit) == ("san", mode is RuleMode.AUDIT)
+        assert against_loops(some, device(LUN_A)) is RuleMode.OFF
+
+    def test_mode_off_exempts_only_what_it_lists(self) -> None:
+        assert guards(policy(rule(on=self.WRITING, mode=RuleMode.OFF)), device(LUN_A), self.SHARED).guarded
+
+    def test_a_rule_against_writing_opens_refuses_no_read_only_loop_device(self) -> None:
+        some = policy(rule(on=self.WRITING, verdict=RuleVerdict.REFUSE))
+        assert decide_loop(some, intent(UseKind.LOOP, device(LUN_A))).action is PolicyVerdict.PERMIT

@@ -131,6 +131,23 @@ def test_an_enforced_volume_waits_for_an_audited_disk_as_its_rule_says(vg):
     run(scenario())
 
 
+@pytest.mark.parametrize("held", [False, True])
+@pytest.mark.parametrize(
+    "narrow",
+    [{"on": frozenset({UseKind.MOUNT})}, {"match": Match(device=("vg:vg",), fstype=("xfs",))}],
+    ids=["on", "fstype"],
+)
+def test_a_narrow_rule_of_a_volume_holds_on_a_disk_that_is_audited_by_its_device_name(vg, narrow, held):
+    vg.node.add(lower := replace(SHARED, aliases=(*SHARED.aliases, "/dev/sdb")))
+    vg.court.rules(replace(BY_GROUP, **narrow), replace(SAN, match=Match(device=("/dev/sdb",)), mode=RuleMode.AUDIT))
+    run(vg.node.devices.classifier.set_seen_by({B.lun: frozenset({"node-2"})}))
+    vg.node.count(X, uses=1)
+    if held:
+        vg.node.store.hold(B)
+    assert reload(vg, lower).effect is (Effect.REFUSE if held else Effect.PERMIT)
+    assert bool(vg.node.store.ours()) is not held
+
+
 @pytest.mark.parametrize("mask", ["wwn-*", "/dev/sdb"])
 def test_audit_rules_alone_refuse_no_table(vg, mask):
     vg.node.add(lower := replace(SHARED, aliases=(*SHARED.aliases, "/dev/sdb")))
