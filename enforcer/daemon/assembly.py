@@ -120,7 +120,7 @@ async def put_together(
     in_rosters = is_in_rosters(Path(start.settings.paths.run_dir))
     start = replace(start, settings=_settling.for_daemon(start.settings, in_rosters=in_rosters))
     outside = await stack.enter_async_context(AsyncExitStack())  # connections that end after the audit log
-    configuration = Configuration(start.settings, audit_only=start.audit_only)
+    configuration = Configuration(start.settings, audit_only=start.audit_only, policy_given=start.policy_given)
     silent_since = last_record(Path(start.settings.paths.log_dir))
     base = stack.enter_context(opened_base(start, configuration, Guarantees(promises), judged))
     outside.push_async_callback(base.store.close)

@@ -89,7 +89,7 @@ def _start(options: Namespace, starting: Starting) -> int:
         from enforcer import settings
     if options.detach:
         return _detach(settings.for_repair(options.config, only_if_pinned=True))
-    chosen = settings.load(options.config)
+    chosen = settings.for_start(options.config)
     if options.policy:
         chosen = replace(chosen, paths=replace(chosen.paths, policy_dirs=tuple(str(p) for p in options.policy)))
     switch = kernel_switch(Path("/proc/cmdline").read_text(errors="replace"))
@@ -99,10 +99,10 @@ def _start(options: Namespace, starting: Starting) -> int:
     if _switch.is_off():
         raise BadConfiguration("the gate is switched off on this node", hint="enforcer on")
     with quiet_interrupt():
-        from enforcer.daemon.policies import load_policy
+        from enforcer.daemon.policies import first_policy
         from enforcer.kernel import prerequisites
         from enforcer.linux import priority
-    load_policy(chosen, 0, audit_only=False)  # its mistakes are told on any machine
+    first_policy(chosen, given=bool(options.policy))  # its mistakes are told on any machine
     prerequisites.require()
     priority.go_first("enforcerd")
     with quiet_interrupt():

@@ -3,12 +3,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
 
+from enforcer.daemon import last_policy
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
 from enforcer.policy import parse
 from enforcer.policy.engine import kernel_fstypes
+from enforcer.policy.parse import PolicyErrors
 from enforcer.policy.rules import Policy, only_recording
 from enforcer.settings import Settings
 
@@ -20,6 +23,20 @@ def load_policy(settings: Settings, generation: int, *, audit_only: bool) -> Pol
     """
     policy = parse.load(settings.paths.policy_dirs, generation=generation)
     return only_recording(policy) if audit_only else policy
+
+
+def first_policy(settings: Settings, *, given: bool) -> tuple[Policy, Mapping[str, bytes] | PolicyErrors]:
+    """Read the policy for a start. Returns it with its files, or the last that loaded with the mistakes of the files.
+
+    ``given``: the command line names the policy, so no other may take its place. Raises PolicyErrors.
+    """
+    contents, problems = parse.read(settings.paths.policy_dirs)
+    try:
+        return parse.of_contents(contents, problems, generation=1), contents
+    except PolicyErrors as error:
+        if given or (last := last_policy.recall(settings.paths)) is None:
+            raise
+        return last, error
 
 
 def nodev_types() -> set[str]:

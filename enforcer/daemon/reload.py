@@ -10,17 +10,19 @@ from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 
 from enforcer.cluster import _offers
+from enforcer.daemon import last_policy
 from enforcer.daemon.backends import make_access
 from enforcer.daemon.files import Taken, policy_stamp
-from enforcer.daemon.policies import load_policy, tell_fstypes
+from enforcer.daemon.policies import first_policy, tell_fstypes
 from enforcer.daemon.reporting.recorder import Recorder
 from enforcer.kernel.tables import Tables
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
-from enforcer.policy import never
+from enforcer.policy import never, parse
 from enforcer.policy.document import Problem
-from enforcer.policy.rules import Implicit, Policy
-from enforcer.settings import Settings, membership
+from enforcer.policy.parse import PolicyErrors
+from enforcer.policy.rules import Implicit, Policy, only_recording
+from enforcer.settings import Settings, keep_copy, membership
 from enforcer.settings import load as load_settings
 from enforcer.settings.changes import DAEMON, after_reload, values
 from enforcer.workflow.current_policy import CurrentPolicy
@@ -33,13 +35,20 @@ log = logging.getLogger(__name__)
 class Configuration:
     """What the files say. ``access`` is the way to etcd or Kubernetes; None for every other store."""
 
-    def __init__(self, settings: Settings, *, audit_only: bool) -> None:
-        """``audit_only``: no rule refuses anything. Raises BadConfiguration."""
-        self._settings, self._audit_only = settings, audit_only
+    def __init__(self, settings: Settings, *, audit_only: bool, policy_given: bool) -> None:
+        """``audit_only``: no rule refuses anything. ``policy_given``: by the command line. Raises BadConfiguration."""
+        self._settings, self._audit_only, self._policy_given = settings, audit_only, policy_given
         stamp = policy_stamp(settings)
-        self.first_policy = load_policy(settings, 1, audit_only=audit_only)
-        self.taken = Taken(settings, values(settings, DAEMON), self.first_policy, stamp)
+        policy, read = first_policy(settings, given=policy_given)
+        self.first_policy = only_recording(policy) if audit_only else policy
         self.access = make_access(settings)
+        if isinstance(read, PolicyErrors):
+            log.error("the policy that loaded last holds, because of: %s", for_terminal(read.for_journal(), 2048))
+            stamp = None  # so that each look at the files reports the mistakes
+        else:
+            self._keep_policy(read)
+        _keep_settings(settings)
+        self.taken = Taken(settings, values(settings, DAEMON), self.first_policy, stamp)
         self._warned = set[Problem]()
         self._warn(settings, self.first_policy)
 
@@ -48,21 +57,29 @@ class Configuration:
 
         Raises EnforcerError; nothing has changed then.
         """
-        taken = await asyncio.to_thread(self._read, generation)
+        taken, contents = await asyncio.to_thread(self._read, generation)
         fresh = taken.settings.store
         # not in the thread: its connections belong to the loop
         if self.access is not None and membership.is_same(fresh, self._settings.store) and self.access.change(fresh):
             log.info("%s is reached by %s now", fresh.kind, " ".join(fresh.endpoints))
         _offers.note(Path(self._settings.paths.run_dir), taken.settings)
         self.taken = taken
+        await asyncio.to_thread(self._keep_policy, contents)
+        await asyncio.to_thread(_keep_settings, taken.settings)
         return taken.policy
 
-    def _read(self, generation: int) -> Taken:
+    def _read(self, generation: int) -> tuple[Taken, Mapping[str, bytes]]:
         fresh = load_settings(self._settings.file or None)
         stamp = policy_stamp(self._settings)
-        policy = load_policy(self._settings, generation, audit_only=self._audit_only)
+        contents, problems = parse.read(self._settings.paths.policy_dirs)
+        policy = parse.of_contents(contents, problems, generation=generation)
+        policy = only_recording(policy) if self._audit_only else policy
         self._warn(fresh, policy)
-        return Taken(fresh, after_reload(self.taken.in_force, values(fresh, DAEMON)), policy, stamp)
+        return Taken(fresh, after_reload(self.taken.in_force, values(fresh, DAEMON)), policy, stamp), contents
+
+    def _keep_policy(self, contents: Mapping[str, bytes]) -> None:
+        if not self._policy_given:  # a trial by hand must not become the service's policy
+            last_policy.keep(self._settings.paths, contents)
 
     def _warn(self, settings: Settings, policy: Policy) -> None:
         """Log the keys without effect and the masks that match nothing. A reload logs only new ones."""
@@ -71,6 +88,14 @@ class Configuration:
             if problem not in self._warned:
                 log.warning("%s", for_terminal(problem.for_journal(), 2048))
         self._warned = set(found)
+
+
+def _keep_settings(settings: Settings) -> None:
+    try:
+        if settings.file:
+            keep_copy(settings.file)
+    except OSError as error:
+        log.warning("cannot keep a copy of the settings, for a start after a mistake in them: %s", error)
 
 
 class Reload:

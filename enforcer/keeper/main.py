@@ -68,7 +68,7 @@ def _serve(config: Path | None) -> None:
     with quiet_interrupt():
         from enforcer import settings
 
-        chosen = settings.load(config, fencing=False)
+        chosen = settings.for_start(config, fencing=False)
         _stay_small(chosen.store.endpoints)
         import asyncio
         import logging

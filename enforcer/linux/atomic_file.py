@@ -38,6 +38,14 @@ def write(
             os.close(directory)
 
 
+def update(path: Path, content: bytes, *, mode: int) -> None:
+    """Replace ``path`` durably, unless it has this content already."""
+    with contextlib.suppress(OSError):
+        if path.read_bytes() == content:
+            return
+    write(path, content, mode=mode, durable=True)
+
+
 def write_with_spare(path: Path, text: str) -> OSError | None:
     """Replace a small file also on a full filesystem, from a spare file that holds the room for it.
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import errno
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -156,13 +156,21 @@ def load(
 
     ``named``: see ``policy_files``. ``euid`` is the user whose trust in the files is meant, in tests; ours by default.
     """
+    return of_contents(*read(places, named=named, euid=euid), generation=generation)
+
+
+def read(
+    places: Sequence[str | Path], *, named: bool = False, euid: int | None = None
+) -> tuple[dict[str, bytes], list[Problem]]:
+    """Read the files that :func:`load` takes, in their order. Returns them, and why others cannot be read."""
     problems: list[Problem] = []
-    documents: list[Document] = []
-    for file in policy_files(places, problems, named=named):
-        content = read_bytes(file, problems, euid=euid)
-        if content:
-            documents.append(parse_bytes(content, file))
-    return _build(documents, problems, generation)
+    found = ((file, read_bytes(file, problems, euid=euid)) for file in policy_files(places, problems, named=named))
+    return {file: content for file, content in found if content}, problems
+
+
+def of_contents(contents: Mapping[str, bytes], problems: Iterable[Problem] = (), *, generation: int = 0) -> Policy:
+    """Make a policy of files that have been read, in this order. Raises PolicyErrors, also for ``problems``."""
+    return _build([parse_bytes(content, file) for file, content in contents.items()], [*problems], generation)
 
 
 def parse(content: bytes | str, file: str = "<policy>", *, generation: int = 0) -> Policy:

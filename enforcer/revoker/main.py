@@ -54,7 +54,7 @@ def _serve(config: Path | None) -> None:
         from enforcer import settings
         from enforcer.revoker.serving import serve
 
-    run_dir = Path(settings.load(config, fencing=False).paths.run_dir)
+    run_dir = Path(settings.for_start(config, fencing=False).paths.run_dir)
     run_dir.mkdir(parents=True, exist_ok=True, mode=0o755)
     single_instance.lock(NAME, run_dir / "revoker.lock")
     serve(run_dir, *(_opened(path) for path in (SYSRQ, KMSG)))

@@ -8,11 +8,13 @@ disagree. The keeper, which is small and locked into memory, reads the same file
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import os
 from pathlib import Path
 from typing import Any
 
+from enforcer.linux import atomic_file
 from enforcer.policy.document import Document, LocatedErrors, Problem, parse_bytes, read_bytes
 from enforcer.policy.fields import Fields
 from enforcer.settings import _terms, membership, unused
@@ -97,7 +99,41 @@ def load(
     content = read_bytes(file, problems, euid=euid)
     if content is None:
         raise SettingsErrors(problems)
-    written, document = _read(content, file, private=_private(file), fencing=fencing)
+    return _of_content(content, file, private=_private(file), fencing=fencing, as_written=as_written)
+
+
+def for_start(path: str | Path | None = None, *, fencing: bool = True) -> Settings:
+    """Load the file, or after a mistake in it the copy that :func:`keep_copy` has made. Raises SettingsErrors.
+
+    The mistakes are among the warnings then. A daemon that did not start would leave the node without a gate.
+    """
+    try:
+        return load(path, fencing=fencing)
+    except SettingsErrors as error:
+        file = DEFAULT_PATH if path is None else str(path)
+        if (content := read_bytes(str(last_copy(file)), [])) is not None:
+            with contextlib.suppress(SettingsErrors):
+                last = _of_content(content, file, private=True, fencing=fencing, as_written=False)
+                said = Problem(file, 0, "has a mistake, so its last valid content holds", "Correct it, and reload")
+                return dataclasses.replace(last, warnings=(*error.problems, said))
+        raise
+
+
+def last_copy(file: str) -> Path:
+    """Name the copy. It lies beside the file, because only the settings tell where the state directory is."""
+    return Path(file).with_name(f".{Path(file).name}.last")
+
+
+def keep_copy(file: str) -> None:
+    """Copy the file for :func:`for_start`, unless it has a mistake by now. Raises OSError."""
+    if (content := read_bytes(file, [])) is not None:
+        with contextlib.suppress(SettingsErrors):
+            _of_content(content, file, private=_private(file), fencing=True, as_written=False)
+            atomic_file.update(last_copy(file), content, mode=0o600)  # it may hold a password
+
+
+def _of_content(content: bytes, file: str, *, private: bool, fencing: bool, as_written: bool) -> Settings:
+    written, document = _read(content, file, private=private, fencing=fencing)
     # Before the check: a file that has lost its [store] would be refused for its cut, and the keeper would not start.
     wanted = _checked(written if as_written or document.problems else membership.in_force(written), document)
     return wanted if as_written else _terms.in_force(wanted)
@@ -112,12 +148,13 @@ def paths_for_repair(path: str | Path | None = None) -> Paths:
 
 
 def for_repair(path: str | Path | None = None, *, only_if_pinned: bool = False) -> Settings:
-    """For the ways out. A mistake in the usual file leaves the defaults. Raises SettingsErrors for another file.
+    """For the ways out. A mistake leaves the last copy, or else the defaults if it is in the usual file.
 
+    Raises SettingsErrors for another file.
     ``only_if_pinned``: it raises also if no gate is pinned in the usual place, because the gate may be in another.
     """
     try:
-        return load(path, fencing=False)
+        return for_start(path, fencing=False)
     except SettingsErrors:
         if path is not None or (only_if_pinned and not Path(Paths().bpffs).exists()):
             raise

@@ -184,11 +184,8 @@ def _write(directory: Path, memory: _Memory) -> None:
         _parse(content)
     except ValueError:  # the next keeper would call the file damaged, and renew nothing
         raise OSError(errno.EINVAL, "the settings could not be read back", str(directory / FILE)) from None
-    with contextlib.suppress(OSError):
-        if (directory / FILE).read_bytes() == content:
-            return
     directory.mkdir(parents=True, exist_ok=True, mode=0o750)
-    atomic_file.write(directory / FILE, content, mode=0o600, durable=True)
+    atomic_file.update(directory / FILE, content, mode=0o600)
 
 
 def _text(memory: _Memory) -> str:

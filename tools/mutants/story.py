@@ -212,10 +212,10 @@ DEAD_MUTANTS = (
         "bad-policy-opens-the-gate",
         "A daemon that does not start for a mistake in the policy leaves the gate shut.",
         "enforcer/daemon/main.py",
-        "    load_policy(chosen, 0, audit_only=False)  # its mistakes are told on any machine\n",
-        "    try:\n        load_policy(chosen, 0, audit_only=False)\n"
+        "    first_policy(chosen, given=bool(options.policy))  # its mistakes are told on any machine\n",
+        "    try:\n        first_policy(chosen, given=bool(options.policy))\n"
         "    except EnforcerError:\n        _detach(chosen)\n        raise\n",
-        f"{DEAD}::test_a_policy_with_a_mistake_keeps_the_daemon_from_starting_and_the_gate_shut",
+        f"{DEAD}::test_a_mistake_without_a_copy_keeps_the_daemon_down_and_the_gate_shut",
     ),
     Mutant(
         "refused-without-a-remedy",

@@ -35,7 +35,7 @@ def write(where: Path, endpoint: str, implicit: str) -> Path:
 
 @pytest.fixture
 def files(tmp_path: Path) -> Configuration:
-    return Configuration(settings.load(write(tmp_path, ONE, "allow")), audit_only=False)
+    return Configuration(settings.load(write(tmp_path, ONE, "allow")), audit_only=False, policy_given=False)
 
 
 def endpoint(files: Any) -> str:

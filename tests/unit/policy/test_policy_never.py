@@ -175,6 +175,6 @@ def test_the_checks_show_the_warnings_and_pass(config, capsys):
 
 def test_the_daemon_logs_each_warning_once(config, caplog):
     with caplog.at_level(logging.WARNING):
-        configuration = Configuration(settings.load(config), audit_only=False)
+        configuration = Configuration(settings.load(config), audit_only=False, policy_given=False)
         asyncio.run(configuration.read_again(2))
     assert ["endpoints" in each for each in caplog.messages] == [True, False] and "XFS" in caplog.messages[1]

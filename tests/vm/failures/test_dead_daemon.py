@@ -114,10 +114,9 @@ def stopped(story: Story, two: Node, cluster: Cluster) -> Iterator[Node]:
     cluster.ready(two)
 
 
-def test_a_policy_with_a_mistake_keeps_the_daemon_from_starting_and_the_gate_shut(
-    stopped: Node, cluster: Cluster
-) -> None:
+def test_a_mistake_without_a_copy_keeps_the_daemon_down_and_the_gate_shut(stopped: Node, cluster: Cluster) -> None:
     stopped.put("/run/policy.d/20-more.toml", '[[rule]]\nid = "more"\nmode = "enforced"\non = ["mount"]\n')
+    stopped.run("rm /var/lib/enforcer/last-policy.json", check=True)
     outcome = stopped.run("bash /run/start-enforcerd; rc=$?; tail -n 5 /run/enforcerd.log; exit $rc")
     stopped.run("rm /run/policy.d/20-more.toml")
     assert outcome.rc == Exit.NOT_CONFIGURED, outcome

@@ -11,7 +11,6 @@ import pytest
 
 from tools.lab import pace, packaged, server
 from tools.lab.packaged import FSTAB, UNITS, Site
-from tools.lab.vm import CommandFailed
 
 WRITE = "mountpoint /srv/db && echo x > /srv/db/f && sync /srv/db/f"
 
@@ -112,13 +111,18 @@ def test_a_planned_reboot_gives_the_lease_back_and_enforcer_off_loads_nothing(si
     assert "timed out" not in site.sh("journalctl -b -1 _PID=1")
 
 
-def test_with_a_mistake_in_the_policy_the_node_boots_and_the_daemon_says_so_once(site: Site) -> None:
+def test_with_mistakes_in_both_files_the_node_boots_with_those_that_loaded_last(site: Site) -> None:
     site.node.put("/etc/enforcer/policy.d/20-wrong.toml", "[[rule]\n")
+    site.sh("echo [wrong >> /etc/enforcer/enforcer.toml")
     site.node.append = ""
-    with pytest.raises(CommandFailed, match="enforcerd"):  # the lab names the units that have failed
-        site.node.reboot(600)
+    site.node.reboot(600)
     assert site.sh("journalctl -b -u enforcerd").count("20-wrong.toml:1") == 1
-    site.sh("! mountpoint /srv/db && rm /etc/enforcer/policy.d/20-wrong.toml")
+    site.sh(f"systemctl start /srv/db && {WRITE}")
+    assert site.leases() and site.refuses()
+    status = site.sh("enforcer status --json")
+    assert "files-differ" in status and "20-wrong.toml:1" in status and "enforcer.toml:" in status
+    site.configure()
+    site.sh("rm /etc/enforcer/policy.d/20-wrong.toml && enforcer drain && systemctl stop enforcerd")
 
 
 def test_without_its_modules_it_says_so_once_and_stays_down(site: Site) -> None:

@@ -82,7 +82,8 @@
     {{ _mount_enforcer_paths | intersect(_mount_enforcer_credentials | map(attribute='path') | list)
        + (_mount_enforcer_paths | select('match', _mount_enforcer_settings_file) | list if _mount_enforcer_given.purge else [])
        + ([_mount_enforcer_settings_file, '/var/lib/enforcer', '/var/log/enforcer', '/run/enforcer/cluster.toml',
-           '/run/enforcer/terms.json', '/etc/udev/enforcer-hold.off', '/etc/udev/enforcer-homes.json']
+           '/run/enforcer/terms.json', '/etc/udev/enforcer-hold.off', '/etc/udev/enforcer-homes.json',
+           '/etc/enforcer/.enforcer.toml.last']
           if _mount_enforcer_given.purge and not _mount_enforcer_has_apt else []) }}
   vars:
     _mount_enforcer_paths: "{{ _mount_enforcer_left.files | map(attribute='path') | list }}"

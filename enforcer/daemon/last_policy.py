@@ -1,0 +1,38 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Keeps a copy of the policy files that loaded last. Without it, a typo would leave the next boot without a gate."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+from collections.abc import Mapping
+from pathlib import Path
+
+from enforcer.linux import atomic_file
+from enforcer.policy import parse
+from enforcer.policy.parse import PolicyErrors
+from enforcer.policy.rules import Policy
+from enforcer.settings import Paths
+
+log = logging.getLogger(__name__)
+FILE = "last-policy.json"  # in state_dir
+
+
+def keep(paths: Paths, contents: Mapping[str, bytes]) -> None:
+    """Replace the copy if it differs. After a failure, which is logged, the older copy stays."""
+    file = Path(paths.state_dir, FILE)
+    text = json.dumps({"schema": 1, "files": [[name, content.decode()] for name, content in contents.items()]})
+    try:
+        file.parent.mkdir(parents=True, exist_ok=True, mode=0o750)
+        atomic_file.update(file, text.encode(), mode=0o600)
+    except OSError as error:
+        log.warning("cannot keep a copy of the policy, for a start after a mistake in it: %s", error)
+
+
+def recall(paths: Paths) -> Policy | None:
+    """Load the copy as the first generation. Returns None if there is no whole one."""
+    with contextlib.suppress(OSError, ValueError, LookupError, TypeError, AttributeError, PolicyErrors):
+        files = json.loads(Path(paths.state_dir, FILE).read_bytes())["files"]
+        return parse.of_contents({name: text.encode() for name, text in files}, generation=1)
+    return None
