@@ -4,16 +4,21 @@
 from __future__ import annotations
 
 import glob
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from pathlib import Path
 
+from enforcer._planning.promotion import Promotion
 from enforcer._planning.sharing import Sharing
+from enforcer.history.readiness import Trials
 from enforcer.model.findings import some
-from enforcer.policy import spellings
+from enforcer.policy import generate, parse, spellings
 from enforcer.policy.engine import Facts, guards
 from enforcer.policy.generate import Group
 from enforcer.policy.match import any_mask, names_of
-from enforcer.policy.rules import Policy, RuleMode
+from enforcer.policy.rules import Implicit, MultiAttached, Policy, RuleMode
+
+_DRAFT = "99-new.toml"
 
 
 def missing(groups: Iterable[Group], policy: Policy, sharing: Sharing) -> tuple[list[Group], list[str]]:
@@ -34,6 +39,39 @@ def missing(groups: Iterable[Group], policy: Policy, sharing: Sharing) -> tuple[
             is_new = luns <= wanted and not _is_named(volume_groups, policy)
             found.append(group if is_new else replace(group, masks=luns & wanted))
     return found, [f"{some(sorted(local))}: looks local, and no other node reports it"] if local else []
+
+
+def never_looser(groups: Sequence[Group], policy: Policy, sharing: Sharing) -> tuple[list[Group], list[str]]:
+    """Let new rules enforce where a default does, because a rule in mode audit would open their disks.
+
+    A group that is open today gets no rule if its promotion would be skipped. Returns the others, and its sentence.
+    """
+    if not _default_enforces(policy, alone=sharing.node.alone):
+        return [*groups], []
+    contents = {file: Path(file).read_bytes() for file in policy.files}
+    contents[_DRAFT] = generate.more_rules(groups, (rule.id for rule in policy.rules)).encode()
+    draft = parse.of_contents(contents)
+    promotion = Promotion(draft, contents, sharing, Trials(), complete=True)
+    kept, left_out = [], []
+    for group, rule in zip(groups, draft.rules[len(policy.rules) :], strict=True):
+        if group.mode is RuleMode.OFF:
+            kept.append(group)
+        elif (against := promotion.obstacle(rule)) and not _is_refused(group, policy, sharing):
+            left_out.append(f"{some(sorted(group.masks))}: {against.message}")
+        else:
+            warnings = [*group.warnings, *([against.message] if against else [])]
+            kept.append(replace(group, mode=RuleMode.ENFORCE, warnings=warnings))
+    return kept, left_out
+
+
+def _default_enforces(policy: Policy, *, alone: bool) -> bool:
+    shared = policy.defaults.multi_attached in (MultiAttached.REFUSE, MultiAttached.LEASE)
+    return (shared and not alone) or policy.defaults.implicit is Implicit.REFUSE
+
+
+def _is_refused(group: Group, policy: Policy, sharing: Sharing) -> bool:
+    entries = (sharing.guarding(policy, each) for each in sharing.devices if any_mask(group.masks, names_of(each)))
+    return any(each.guarded and not each.audit for each in entries)
 
 
 def _is_named(volume_groups: set[str], policy: Policy) -> bool:

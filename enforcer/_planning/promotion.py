@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import itertools
-import tempfile
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
@@ -102,7 +101,7 @@ class Promotion:
         recording = [rule for rule in self._policy.rules if rule.mode is RuleMode.AUDIT]
         local = [rule for rule in recording if self._is_only_local(rule)]
         others = [rule for rule in recording if rule not in local]
-        skipped = [each for rule in others for each in itertools.islice(self._against(rule), 1)]
+        skipped = [*filter(None, map(self.obstacle, others))]
         if not self._sharing.seen:  # a disk of a hypervisor may prove to be shared when the second node joins
             skipped += [self._looks_local(rule, self._luns(rule)) for rule in local]
         waiting = {each.rule for each in skipped}
@@ -116,6 +115,10 @@ class Promotion:
         plan.off = [rule.id for rule in self._policy.rules if rule.mode is RuleMode.OFF]
         plan.warnings[:0] = [*self._objections.doubts, *_failover_time.warnings(self._policy, self._sharing.node)]
         return plan
+
+    def obstacle(self, rule: Rule) -> Skipped | None:
+        """Find the gravest reason against enforcing a rule."""
+        return next(self._against(rule), None)
 
     def _may_need_lease(self, device: Device, line: Line) -> bool:
         enforced = replace(self._sharing.guarding(self._policy, device), guarded=not device.system, audit=False)
@@ -322,9 +325,4 @@ def _with_promoted(contents: Mapping[str, bytes], rules: Iterable[Rule]) -> dict
 
 def _load(contents: Mapping[str, bytes]) -> Policy:
     """Read files that are not in place yet, as the daemon will. Raises PolicyErrors."""
-    with tempfile.TemporaryDirectory(prefix="enforcer-") as place:
-        drafts = {Path(place, Path(name).name): content for name, content in contents.items()}
-        for draft, content in drafts.items():
-            draft.touch(0o600)
-            draft.write_bytes(content)
-        return parse.load(list(drafts))
+    return parse.of_contents({name: contents[name] for name in sorted(contents, key=lambda name: Path(name).name)})

@@ -41,6 +41,7 @@ class ThisNode:
     _used: frozenset[ResourceId] = frozenset()
     _settings: Settings | None = None
     starts_daemon: bool = False  # one will have run with the policy before the next boot
+    enforced: frozenset[str] = frozenset()  # the numbers of the devices on which the daemon enforces
 
 
 def used_on(node: ThisNode) -> frozenset[ResourceId]:
@@ -83,6 +84,7 @@ def look(socket: Path | str, root: Path = Path("/")) -> ThisNode:
         answered,
         _used(told),
         settings,
+        enforced=frozenset(text(each, "dev") for each in mappings(told, "devices") if _is_enforced(each)),
     )
 
 
@@ -110,6 +112,10 @@ def _ask(socket: Path | str, verb: str, more_s: float = 0.0) -> Mapping[str, obj
 def _used(told: Mapping[str, object]) -> frozenset[ResourceId]:
     used = (each for each in mappings(told, "devices") if number(each, "uses") or text(each, "in_use"))
     return frozenset(ResourceId.parse(name) for each in used for name in texts(each, "resources"))
+
+
+def _is_enforced(device: Mapping[str, object]) -> bool:
+    return device.get("audit") is False and text(device, "state") not in ("unguarded", "unknown")
 
 
 def _conflicts(told: Mapping[str, object], status: Mapping[str, object]) -> SeenBy:

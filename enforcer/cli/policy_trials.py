@@ -37,7 +37,7 @@ def _load(places: list[Path] | None) -> Policy:
 
 
 def _generate(options: Namespace, output: Output) -> int:
-    if getattr(options, "new", False):
+    if options.new:
         return _generate_new(options, output)
     survey = Survey(this_node.look(options.socket))
     policy = generate.text(survey.groups, survey.left_out, survey.doubts)
@@ -57,7 +57,9 @@ def _generate_new(options: Namespace, output: Output) -> int:
     installed = _load(None)
     node = this_node.look(options.socket)
     survey = Survey(node)
-    groups, local = new_rules.missing(survey.groups, installed, Sharing(node))
+    sharing = Sharing(node)
+    groups, local = new_rules.missing(survey.groups, installed, sharing)
+    groups, unfit = new_rules.never_looser(groups, installed, sharing)
     rules = generate.more_rules(groups, (rule.id for rule in installed.rules))
     warnings = [*survey.doubts, *(warning for each in groups for warning in each.warnings)]
     if not node.answered:
@@ -65,7 +67,7 @@ def _generate_new(options: Namespace, output: Output) -> int:
     if installed.rules and any(each.mode is RuleMode.OFF for each in groups):
         first = installed.rules[0]
         warnings.append(f'move each new rule with mode = "off" before the first rule, at {first.file}:{first.line}')
-    left_out = [*survey.left_out, *local]
+    left_out = [*survey.left_out, *local, *unfit]
     if options.json:
         output.json({"schema": 1, "policy": rules, "rules": len(groups), "left_out": left_out, "warnings": warnings})
         return Exit.OK
@@ -98,12 +100,12 @@ def _replay(options: Namespace, output: Output) -> int:
 
 
 def _promote(options: Namespace, output: Output) -> int:
-    if getattr(options, "all", False):
+    if options.all:
         policy = _load(options.dir)
         _check_can_enforce(policy)
         return promote_all.run(options, output, policy)
     for key in ("file", "cluster", "since", "until"):
-        if getattr(options, key, None):
+        if getattr(options, key):
             raise UsageError(f"--{key} requires --all", hint="the log is judged by: enforcer audit ready RULE")
     policy = _load(options.dir)
     node = this_node.look(options.socket)
@@ -112,7 +114,10 @@ def _promote(options: Namespace, output: Output) -> int:
     warnings = [f"{rule.id} should not enforce: {each.sentence}; {each.remedy}" for each in against.found]
     warnings += [*against.doubts, *_failover_time.warnings(policy, node)]
     rules = tuple(replace(each, mode=RuleMode.ENFORCE) if each is rule else each for each in policy.rules)
-    warnings += _boot_check.warnings(replace(policy, rules=rules), node)
+    promoted = replace(policy, rules=rules)
+    if not options.dir:
+        promote_all.check_opens_nothing(policy, promoted, node)
+    warnings += _boot_check.warnings(promoted, node)
     for warning in warnings:
         choice.remark(f"warning: {warning}")
     changed, generation, rebuilt = rule.mode is RuleMode.AUDIT, 0, list[str]()

@@ -10,9 +10,10 @@ from pathlib import Path
 
 from enforcer import settings
 from enforcer._control_client import Client
-from enforcer._planning import this_node
+from enforcer._planning import _boot_check, this_node
 from enforcer._planning.promotion import Plan, Promotion
 from enforcer._planning.sharing import Sharing
+from enforcer._planning.this_node import ThisNode
 from enforcer.audit import reader
 from enforcer.audit.line import Line, decoder
 from enforcer.audit.loose import mappings, number, text
@@ -43,6 +44,8 @@ def run(options: Namespace, output: Output, policy: Policy) -> int:
     if who and not sharing.node.answered:  # it may know of a conflict, or of a node that sees a local disk
         raise EnforcerError("nothing is promoted, because enforcerd or its store answers too late", hint=_AGAIN)
     plan = Promotion(policy, contents, sharing, trials, complete=complete).plan()
+    if who:
+        check_opens_nothing(policy, parse.of_contents(contents | plan.contents), sharing.node)
     if plan.promoted and who and text(sharing.node.status, "policy_digest") not in ("", policy.digest):
         warnings.append("enforcerd did not run the policy of these files, so a new rule has not been tried")
     warnings += plan.warnings
@@ -74,6 +77,19 @@ def run(options: Namespace, output: Output, policy: Policy) -> int:
     if error:
         raise error
     return Exit.FAILURE if plan.skipped else Exit.OK
+
+
+def check_opens_nothing(policy: Policy, promoted: Policy, node: ThisNode) -> None:
+    """Raise EnforcerError if the reload would end the enforcing on a disk, because of an edit that is not in force.
+
+    A rule in mode off may do so, because nobody takes that for a step towards enforcing.
+    """
+    if text(node.status, "policy_digest") == policy.digest:
+        return
+    guards = ((x, _boot_check.guarding(promoted, node, x)) for x in node.devices if str(x.dev) in node.enforced)
+    if opened := [device.name for device, after in guards if after.audit or not (after.guarded or after.rule)]:
+        said = f"nothing is promoted, because the files would end the protection of {some(opened)}"
+        raise EnforcerError(said, hint='give its rule mode = "enforce"; or, to open it: enforcer policy reload')
 
 
 def _who(socket: Path) -> Mapping[str, object]:

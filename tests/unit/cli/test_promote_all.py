@@ -459,16 +459,48 @@ def test_a_later_lun_gets_only_its_own_rule_and_then_joins_the_others(node):
     node.dm(1, "vg-pg", lv_uuid("p"), "sdd1", "sde")
     found = node.promote()
     assert not found["added"] and "policy generate --new" in found["warnings"][-1]
-    assert [(x.mode, x.match.device) for x in node.add_rules()] == [("audit", (E,))] and node.add_rules() == ()
+    assert [(x.mode, x.match.device) for x in node.add_rules()] == [("enforce", (E,))] and node.add_rules() == ()
     assert node.promote()["ok"] and "dm-1" in node.enforced()
     assert [x.match.device for x in node.installed().rules] == [(A, C, D, E)]
+
+
+def test_during_a_trial_a_new_rule_only_records(node):
+    node.set_up().add_lun()
+    assert [(x.mode, x.match.device) for x in node.add_rules()] == [("audit", (E,))]
+
+
+@pytest.mark.parametrize("is_refused", [True, False])
+def test_a_lun_that_the_boot_needs_gets_no_rule_that_would_leave_it_open_to_two_nodes(node, is_refused):
+    assert node.set_up().promote()["ok"]
+    node.add_lun()
+    node.reported(A, C, D, *[E] * is_refused)
+    node.write("etc/fstab", "/dev/sde none swap defaults\n")
+    assert "the next boot would be refused" in node.run("generate", "--new").err
+    assert [x.mode for x in node.add_rules()] == ["enforce"] * is_refused
+    node.promote()
+    sde = next(each for each in node.look().devices if each.name == "sde")
+    guarding = guards(node.installed(), sde, Facts(frozenset({"node-2"})))
+    assert guarding.guarded and not guarding.audit
+
+
+@pytest.mark.parametrize("words", [("--all",), ("shared-disks",)])
+@pytest.mark.parametrize("mode", ["audit", "enforce", "off"])
+def test_promote_loads_no_rule_that_would_put_a_refused_lun_on_trial(node, words, mode):
+    assert node.set_up().promote()["ok"]
+    node.add_lun()
+    node.daemon.replies["who"]["devices"] = [{"dev": "8:64", "state": "free", "audit": False, "seen_by": ["node-2"]}]
+    node.write("etc/fstab", "/dev/sde none swap defaults\n")
+    node.policy(text := node.file.read_text() + rule("new", mode, E))
+    said = node.run("promote", *words)
+    assert ("would end the protection of sde" in said.err, said.code) == (mode == "audit", int(mode == "audit"))
+    assert mode != "audit" or node.file.read_text() == text
 
 
 def test_new_rules_take_no_id_that_is_in_use_and_exempt_a_new_disk_of_sbd(node):
     node.policy(rule(C, "enforce", A) + rule("sbd", "audit", D))
     node.write("etc/default/sbd", "SBD_DEVICE=/dev/sdd\n")
     assert "before the first rule" in node.run("generate", "--new").err
-    assert [(x.mode, x.match.device) for x in node.add_rules()] == [("off", (D,)), ("audit", (C,))]
+    assert [(x.mode, x.match.device) for x in node.add_rules()] == [("off", (D,)), ("enforce", (C,))]
     assert len(node.installed().rules) == 4
 
 

@@ -30,8 +30,8 @@
         stdin: "{{ _mount_enforcer_generated.stdout }}"
       changed_when: true
 
-    # A promotion reloads too. Until then the LUN stays refused, which a rule in mode audit would end.
-    - name: Begin their trial
+    # A promotion reloads too.
+    - name: Load them
       ansible.builtin.command:
         argv: ["{{ _mount_enforcer_program }}", policy, reload]
       changed_when: true
