@@ -47,13 +47,12 @@ match = {{ device = {json.dumps([f"wwn-{DISKS[name].wwn:#x}" for name in SHARED]
     "/etc/systemd/system/eager.service": f"""
 [Unit]
 DefaultDependencies=no
-Wants={FLAT}
 After={FLAT}
 ConditionKernelCommandLine=eager
 [Service]
 ExecStart=cp /run/udev/enforcer/released /run/eager
 [Install]
-WantedBy=multi-user.target
+WantedBy={FLAT}
 """,
 }
 # The shared mirror has a group with the name of the root's. Debian's mdadm.conf lists every array, also shared ones.
@@ -189,14 +188,15 @@ def test_a_volume_whose_group_lacks_an_array_boots_without_bpf_lsm_and_after_a_m
     for tool in ("dracut", "initramfs-tools"):
         site.rebuild(node, tool, OF_TOOL[tool] | listed)
         images[tool] = node.initramfs.read_bytes()
-    assert "raid1" not in boot(site, "/dev/mapper/own-root", "lsm=capability", "degraded")
+    assert "active" not in boot(site, "/dev/mapper/own-root", "lsm=capability", "degraded")
     new_array = f"mdadm -q --create /dev/md/fresh --run --force -n 1 -l 1 {AT['fresh']}; udevadm wait /dev/md/fresh"
     site.sh(node, f"{new_array}; vgextend own /dev/md/fresh")
     site.sh(node, f"pvmove -q -i 1 {AT['own']} /dev/md/fresh; vgreduce own {AT['own']}; pvremove {AT['own']}")
-    for tool, root, switches in (("initramfs-tools", "/dev/own/root", ""), ("dracut", f"UUID={ROOT}", "rd.auto=1")):
-        node.initramfs.write_bytes(images[tool])
-        assert "own-root" in boot(site, root, switches)
-        site.sh(node, "lvrename own root renamed")
+    node.initramfs.write_bytes(images["initramfs-tools"])
+    assert "own-root" in boot(site, "/dev/own/root")
+    site.sh(node, "lvrename own root renamed")
+    node.initramfs.write_bytes(images["dracut"])
+    assert "own-renamed" in boot(site, f"UUID={ROOT}", "rd.auto=1")
 
 
 def test_zfs_on_a_disk_gets_the_hold_with_an_empty_list(site):
