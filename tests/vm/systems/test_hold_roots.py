@@ -213,7 +213,8 @@ def test_zfs_on_a_disk_gets_the_hold_with_an_empty_list(site):
     load = "insmod /opt/spl.ko; insmod /opt/zfs.ko"
     site.sh(node, f"tar -xf /run/zfs.tar.gz -C /; {load}; zpool create -m /media small /dev/small/v")
     assert "lv small/v" in site.sh(node, f"{IMAGE} list /media; zpool destroy small")
-    create = f"zpool create -O mountpoint=legacy -O compression=off tank {AT['pool']}; zfs create tank/root"
+    options = "-O mountpoint=legacy -O compression=off -O acltype=posix -O xattr=sa"
+    create = f"zpool create {options} tank {AT['pool']}; zfs create tank/root"
     listed = copy_root(site, f"{create}; mount -t zfs tank/root /mnt")
     assert kinds(listed) == []
     site.sh(node, "zpool export tank")
