@@ -54,11 +54,17 @@ def bar(lines: Sequence[Line], early: Path, prefix: str, switch: str, etc: Path)
 
 
 def _is_alone(etc: Path) -> bool:
-    """True if the settings say that no other node exists. If they cannot be read, there may be one."""
+    """True if the settings say that no other node exists. After a typo, the daemon starts with their last copy."""
+    last = etc / "enforcer/.enforcer.toml.last"
+    return _says_alone(etc / "enforcer/enforcer.toml") and (not last.exists() or _says_alone(last))
+
+
+def _says_alone(file: Path) -> bool:
+    """If the file cannot be read, there may be another node."""
     try:
         import tomllib  # the system's Python may be too old for it
 
-        chosen = tomllib.loads((etc / "enforcer/enforcer.toml").read_text(encoding="utf-8-sig"))
+        chosen = tomllib.loads(file.read_text(encoding="utf-8-sig"))
         kind = chosen.get("store", {}).get("kind", "sqlite")
         view = chosen.get("cluster", {}).get("view", "none")
     except (ImportError, OSError, ValueError, AttributeError):

@@ -151,6 +151,15 @@ def test_a_line_stays_early_if_a_drop_in_puts_a_local_line_after_it():
             assert needed == {"/srv/db": "local.mount"}
 
 
+def test_a_leased_line_still_waits_after_a_typo_has_hidden_the_store():
+    with installed() as node:
+        noting(node, {"/dev/sdx": LEASED})
+        node.put("etc/enforcer/.enforcer.toml.last", '[store]\nkind = "etcd"\n')
+        node.put("etc/enforcer/enforcer.toml", '[stor]\nkind = "etcd"\n')
+        node.boot("/dev/sdx /srv/db ext4 defaults 0 2")
+        assert "enforcer-prepare@srv-db.service" in started(node)
+
+
 def test_without_the_gate_a_leased_line_is_left_out_and_one_that_the_note_does_not_know_is_not():
     with installed() as node:
         noting(node, {"/dev/sdx": LEASED}).boot("/dev/sdx /srv/db ext4\n/dev/sdz /new ext4", "enforcer=off")
