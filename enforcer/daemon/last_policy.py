@@ -6,6 +6,8 @@ from __future__ import annotations
 import contextlib
 import json
 import logging
+import os
+import zlib
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -13,15 +15,21 @@ from enforcer.linux import atomic_file
 from enforcer.policy import parse
 from enforcer.policy.parse import PolicyErrors
 from enforcer.policy.rules import Policy
-from enforcer.settings import Paths
+from enforcer.settings import DEFAULT_PATH, Settings
 
 log = logging.getLogger(__name__)
-FILE = "last-policy.json"  # in state_dir
 
 
-def keep(paths: Paths, contents: Mapping[str, bytes]) -> None:
+def file_for(settings: Settings) -> Path:
+    """Name the copy. A trial with other settings has its own, even if it shares the state directory."""
+    is_usual = settings.file in ("", DEFAULT_PATH)
+    suffix = "" if is_usual else f"-{zlib.crc32(os.fsencode(settings.file)):08x}"
+    return Path(settings.paths.state_dir, f"last-policy{suffix}.json")
+
+
+def keep(settings: Settings, contents: Mapping[str, bytes]) -> None:
     """Replace the copy if it differs. After a failure, which is logged, the older copy stays."""
-    file = Path(paths.state_dir, FILE)
+    file = file_for(settings)
     text = json.dumps({"schema": 1, "files": [[name, content.decode()] for name, content in contents.items()]})
     try:
         file.parent.mkdir(parents=True, exist_ok=True, mode=0o750)
@@ -30,9 +38,9 @@ def keep(paths: Paths, contents: Mapping[str, bytes]) -> None:
         log.warning("cannot keep a copy of the policy, for a start after a mistake in it: %s", error)
 
 
-def recall(paths: Paths) -> Policy | None:
+def recall(settings: Settings) -> Policy | None:
     """Load the copy as the first generation. Returns None if there is no whole one."""
     with contextlib.suppress(OSError, ValueError, LookupError, TypeError, AttributeError, PolicyErrors):
-        files = json.loads(Path(paths.state_dir, FILE).read_bytes())["files"]
+        files = json.loads(file_for(settings).read_bytes())["files"]
         return parse.of_contents({name: text.encode() for name, text in files}, generation=1)
     return None

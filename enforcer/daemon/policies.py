@@ -34,7 +34,7 @@ def first_policy(settings: Settings, *, given: bool) -> tuple[Policy, Mapping[st
     try:
         return parse.of_contents(contents, problems, generation=1), contents
     except PolicyErrors as error:
-        if given or (last := last_policy.recall(settings.paths)) is None:
+        if given or (last := last_policy.recall(settings)) is None:
             raise
         return last, error
 

@@ -79,7 +79,7 @@ class Configuration:
 
     def _keep_policy(self, contents: Mapping[str, bytes]) -> None:
         if not self._policy_given:  # a trial by hand must not become the service's policy
-            last_policy.keep(self._settings.paths, contents)
+            last_policy.keep(self._settings, contents)
 
     def _warn(self, settings: Settings, policy: Policy) -> None:
         """Log the keys without effect and the masks that match nothing. A reload logs only new ones."""

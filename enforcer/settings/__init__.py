@@ -73,6 +73,7 @@ __all__ = [
 ]
 
 DEFAULT_PATH = "/etc/enforcer/enforcer.toml"
+_FILES_OF_STORE = ("ca", "cert", "key", "password_file", "token_file", "exec_file")
 
 
 class SettingsErrors(LocatedErrors):
@@ -107,16 +108,32 @@ def for_start(path: str | Path | None = None, *, fencing: bool = True) -> Settin
 
     The mistakes are among the warnings then. A daemon that did not start would leave the node without a gate.
     """
+    file = DEFAULT_PATH if path is None else str(path)
+    last, copied = None, read_bytes(str(last_copy(file)), [])
+    if copied is not None and copied != read_bytes(file, []):
+        with contextlib.suppress(SettingsErrors):
+            last = _of_content(copied, file, private=True, fencing=fencing, as_written=False)
     try:
-        return load(path, fencing=fencing)
+        chosen = load(path, fencing=fencing or last is not None)  # all programs must choose the same content
+        if last and membership.is_same(chosen.store, last.store) and not _missing(last) and _missing(chosen):
+            raise SettingsErrors(_missing(chosen))
     except SettingsErrors as error:
-        file = DEFAULT_PATH if path is None else str(path)
-        if (content := read_bytes(str(last_copy(file)), [])) is not None:
-            with contextlib.suppress(SettingsErrors):
-                last = _of_content(content, file, private=True, fencing=fencing, as_written=False)
-                said = Problem(file, 0, "has a mistake, so its last valid content holds", "Correct it, and reload")
-                return dataclasses.replace(last, warnings=(*error.problems, said))
-        raise
+        if copied is None:
+            raise
+        with contextlib.suppress(SettingsErrors):  # only the file's mode may have changed
+            last = last or _of_content(copied, file, private=True, fencing=fencing, as_written=False)
+        if last is None:
+            raise
+        said = Problem(file, 0, "has a mistake, so its last valid content holds", "Correct it, and reload")
+        return dataclasses.replace(last, warnings=(*error.problems, said))
+    return chosen if fencing or last is None else load(path, fencing=False)
+
+
+def _missing(settings: Settings) -> list[Problem]:
+    """Find the mistyped files of [store]. They are opened only when they are needed, because some come late."""
+    named = {key: getattr(settings.store, key) for key in _FILES_OF_STORE}
+    absent = (key for key, name in named.items() if name and not os.path.lexists(name))
+    return [Problem(settings.file, 0, f'"{key}" names no file', "Correct its path") for key in absent]
 
 
 def last_copy(file: str) -> Path:
@@ -128,8 +145,8 @@ def keep_copy(file: str) -> None:
     """Copy the file for :func:`for_start`, unless it has a mistake by now. Raises OSError."""
     if (content := read_bytes(file, [])) is not None:
         with contextlib.suppress(SettingsErrors):
-            _of_content(content, file, private=_private(file), fencing=True, as_written=False)
-            atomic_file.update(last_copy(file), content, mode=0o600)  # it may hold a password
+            if not _missing(_of_content(content, file, private=_private(file), fencing=True, as_written=False)):
+                atomic_file.update(last_copy(file), content, mode=0o600)  # it may hold a password
 
 
 def _of_content(content: bytes, file: str, *, private: bool, fencing: bool, as_written: bool) -> Settings:

@@ -77,8 +77,7 @@ def test_a_trial_neither_leaves_its_policy_to_the_service_nor_gets_that_of_the_s
 @pytest.mark.parametrize("damage", [b"", b"[]", b'{"files": [["a", "[[rule"]]}', b'{"files": [["a", 1]]}', b"\xff"])
 def test_a_damaged_copy_leaves_the_message_of_the_real_file(tmp_path, damage):
     write(tmp_path, ONE, "deny")
-    start(tmp_path)
-    (tmp_path / "state" / last_policy.FILE).write_bytes(damage)
+    last_policy.file_for(start(tmp_path).taken.settings).write_bytes(damage)
     write(tmp_path, ONE, "alow")
     with pytest.raises(BadConfiguration, match=r"90-default\.toml:2"):
         start(tmp_path)
@@ -86,8 +85,7 @@ def test_a_damaged_copy_leaves_the_message_of_the_real_file(tmp_path, damage):
 
 def test_only_root_reads_the_copies_and_keeper_and_ways_out_use_them(tmp_path):
     file = write(tmp_path, ONE, "deny")
-    start(tmp_path)
-    copies = settings.last_copy(str(file)), tmp_path / "state" / last_policy.FILE
+    copies = settings.last_copy(str(file)), last_policy.file_for(start(tmp_path).taken.settings)
     assert [each.stat().st_mode & 0o777 for each in copies] == [0o600] * 2
     file.write_text("[stor")
     assert settings.for_start(file, fencing=False).store.endpoints == (ONE,)
@@ -101,3 +99,36 @@ def test_a_full_disk_keeps_no_daemon_from_starting(tmp_path, monkeypatch, caplog
     write(tmp_path, ONE, "deny")
     monkeypatch.setattr(atomic_file, "write", full)
     assert in_force(start(tmp_path)) == (ONE, "deny") and caplog.text.count("cannot keep a copy") == 2
+
+
+def test_a_trial_with_other_settings_leaves_the_copy_of_the_service(tmp_path):
+    file = write(tmp_path, ONE, "deny")
+    start(tmp_path)
+    other = shutil.copy(write(tmp_path, ONE, "allow"), tmp_path / "other.toml")
+    Configuration(settings.for_start(other), audit_only=False, policy_given=False)
+    assert file == write(tmp_path, ONE, "alow") and in_force(start(tmp_path)) == (ONE, "deny")
+
+
+@pytest.mark.parametrize("fencing", [True, False], ids=["daemon", "keeper"])
+def test_all_programs_choose_the_same_content_also_if_only_the_daemon_reads_the_mistake(tmp_path, fencing):
+    file = write(tmp_path, ONE, "deny")
+    start(tmp_path)
+    text = write(tmp_path, TWO, "deny").read_text()
+    assert settings.for_start(file, fencing=fencing).store.endpoints == (TWO,)
+    file.write_text(text + "[findings]\nacept = []\n")
+    assert settings.for_start(file, fencing=fencing).store.endpoints == (ONE,)
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_a_mistyped_file_of_the_store_is_a_mistake_too(tmp_path, exists):
+    def name(ca):
+        file = write(tmp_path, ONE.replace("http", "https"), "deny")
+        file.write_text(file.read_text().replace("[paths]", f'ca = "{tmp_path / ca}"\n[paths]'))
+
+    for ca in ("ca.pem", "ca.pme")[: 1 + exists]:
+        (tmp_path / ca).touch()
+    name("ca.pem")
+    start(tmp_path)
+    name("ca.pme")
+    for _ in range(2):
+        assert start(tmp_path).taken.settings.store.ca == str(tmp_path / ("ca.pme" if exists else "ca.pem"))
