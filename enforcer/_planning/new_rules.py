@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from enforcer._planning.promotion import Promotion
+from enforcer._planning.promotion import Promotion, Reason
 from enforcer._planning.sharing import Sharing
 from enforcer.history.readiness import Trials
 from enforcer.model.findings import some
@@ -42,25 +42,31 @@ def missing(groups: Iterable[Group], policy: Policy, sharing: Sharing) -> tuple[
 
 
 def never_looser(groups: Sequence[Group], policy: Policy, sharing: Sharing) -> tuple[list[Group], list[str]]:
-    """Let new rules enforce where a default does, because a rule in mode audit would open their disks.
+    """Let a new rule enforce where a default or a rule does, because in mode audit it would open their disks.
 
-    A group that is open today gets no rule if its promotion would be skipped. Returns the others, and its sentence.
+    If its promotion would be skipped, a group gets no rule, unless that leases what is refused today and all nodes
+    need not write it. Returns the groups, and a sentence for each one that is left out.
     """
-    if not _default_enforces(policy, alone=sharing.node.alone):
-        return [*groups], []
+    if not groups:
+        return [], []
+    everywhere = _default_enforces(policy, alone=sharing.node.alone)
+    fitted = sharing.by_rule(policy)
+    enforced = [x for rule in policy.rules if rule.mode is RuleMode.ENFORCE for x in fitted.get(rule.id, ())]
+    luns = {glob.escape(lun) for device in enforced for lun in sharing.luns(device)}
     contents = {file: Path(file).read_bytes() for file in policy.files}
     contents[_DRAFT] = generate.more_rules(groups, (rule.id for rule in policy.rules)).encode()
     draft = parse.of_contents(contents)
     promotion = Promotion(draft, contents, sharing, Trials(), complete=True)
     kept, left_out = [], []
     for group, rule in zip(groups, draft.rules[len(policy.rules) :], strict=True):
-        if group.mode is RuleMode.OFF:
+        if group.mode is RuleMode.OFF or not (everywhere or luns & group.masks):
             kept.append(group)
-        elif (against := promotion.obstacle(rule)) and not _is_refused(group, policy, sharing):
-            left_out.append(f"{some(sorted(group.masks))}: {against.message}")
+        elif (against := promotion.obstacle(rule)) is None:
+            kept.append(replace(group, mode=RuleMode.ENFORCE))
+        elif against.reason is not Reason.WRITTEN_BY_ALL and _is_refused(group, policy, sharing):
+            kept.append(replace(group, mode=RuleMode.ENFORCE, warnings=[*group.warnings, against.message]))
         else:
-            warnings = [*group.warnings, *([against.message] if against else [])]
-            kept.append(replace(group, mode=RuleMode.ENFORCE, warnings=warnings))
+            left_out.append(f"{some(sorted(group.masks))}: {against.message}")
     return kept, left_out
 
 

@@ -19,6 +19,7 @@ from enforcer.model.resource import OTHER_TRANSPORT, TRANSPORTS, UNKNOWN_TRANSPO
 from enforcer.policy.document import Document, LocatedErrors, Problem, parse_bytes, read_bytes
 from enforcer.policy.engine import Decision, Facts, Guarding, PolicyVerdict, decide, guards
 from enforcer.policy.fields import Fields, errno_name
+from enforcer.policy.loops import decide_loop
 from enforcer.policy.parse import load, parse, transports
 from enforcer.policy.rules import Policy, RuleMode
 from enforcer.policy.words import spelling
@@ -97,6 +98,8 @@ def run_case(case: Case, policy: Policy | None = None) -> CaseResult:
     """Decide one case under its own policy, or under ``policy`` if it brings none."""
     policy = case.policy or policy or Policy()
     decision = decide(policy, case.intent, case.facts)
+    if case.intent.kind is UseKind.LOOP and decision.forbidden:  # perhaps by a rule that is only against writing opens
+        decision = decision if (of_loop := decide_loop(policy, case.intent)).forbidden else of_loop
     guarding = guards(policy, case.intent.device, case.facts) if case.intent.device else None
     actual: dict[str, object] = {
         "action": decision.action,

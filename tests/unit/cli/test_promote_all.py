@@ -469,6 +469,23 @@ def test_during_a_trial_a_new_rule_only_records(node):
     assert [(x.mode, x.match.device) for x in node.add_rules()] == [("audit", (E,))]
 
 
+@pytest.mark.parametrize("is_active", [False, True])
+def test_during_a_trial_the_new_lun_of_an_enforced_group_is_enforced_too(node, is_active):
+    node.set_up().write("policy.d/50-db.toml", rule("db", "enforce", "vg:vg"))
+    node.add_lun()
+    node.head("sde", labels.lvm_head({0: 0}))
+    if is_active:
+        node.dm(1, "vg-pg", lv_uuid("p"), "sde")
+    assert [(x.mode, x.match.device) for x in node.add_rules()] == [("enforce", (E,))]
+
+
+def test_a_new_lun_with_the_header_of_asm_gets_no_rule_that_enforces(node):
+    assert node.set_up().promote()["ok"]
+    node.add_lun()
+    node.head("sde", ASM)
+    assert f"no rule: {E}" in node.run("generate", "--new").err and node.add_rules() == ()
+
+
 @pytest.mark.parametrize("is_refused", [True, False])
 def test_a_lun_that_the_boot_needs_gets_no_rule_that_would_leave_it_open_to_two_nodes(node, is_refused):
     assert node.set_up().promote()["ok"]
