@@ -43,24 +43,13 @@ mode = "enforce"
 on = ["mount", "swap", "write-open", "dm-load", "loop"]
 match = {{ device = {json.dumps([f"wwn-{DISKS[name].wwn:#x}" for name in SHARED])} }}
 """,
-    # It stands for a mount that has no line: it starts as soon as systemd sees the map.
-    "/etc/systemd/system/eager.service": f"""
-[Unit]
-DefaultDependencies=no
-After={FLAT}
-ConditionKernelCommandLine=eager
-[Service]
-ExecStart=cp /run/udev/enforcer/released /run/eager
-[Install]
-WantedBy={FLAT}
-""",
 }
 # The shared mirror has a group with the name of the root's. Debian's mdadm.conf lists every array, also shared ones.
 CREATE = f"""
 array() {{ name=$1; shift; mdadm --create /dev/md/$name --run --force -n 1 "$@"; udevadm wait /dev/md/$name; }}
 mirror() {{ array $1 -l 1 --assume-clean --bitmap=internal $2; }}
 luks() {{ cryptsetup -q luksFormat --pbkdf pbkdf2 --pbkdf-force-iterations 1000 --uuid $1 $2 /etc/key; }}
-multipathd reconfigure; udevadm wait --settle {AT["flat"]} {AT["deep"]}; systemctl enable eager
+multipathd reconfigure; udevadm wait --settle {AT["flat"]} {AT["deep"]}
 vgcreate thin {AT["thin"]}; lvcreate -y -n v -V 48m -L 80m -T thin/pool; vgchange -an thin
 mirror mirror {AT["mirror"]}; vgcreate own /dev/md/mirror; lvcreate -y -an -Zn -n root -L 8m own
 array container -e ddf {AT["container"]}; array inside -l 0 /dev/md/container
@@ -165,10 +154,14 @@ def test_luks_on_lvm_on_md_on_multipath_and_an_early_line_on_a_container(site):
     assert kinds(listed) == ["luks", "deep/root", "md", "md", "md"]
     assert "/dev/md/deep" in listed[real_initramfs.LAST_LIST]  # a line of fstab may need that name
     site.rebuild(node, "dracut", DRACUT | listed)
-    boot(site, f"/dev/mapper/luks-{LUKS}", "rd.auto=1 eager")
-    site.sh(node, "mountpoint /srv; until [ $(systemctl is-active eager) = inactive ]; do sleep 1; done; ls /run/eager")
+    boot(site, f"/dev/mapper/luks-{LUKS}", "rd.auto=1")
+    show = "systemctl show --value -p"
+    site.sh(node, f"mountpoint /srv; udevadm info -q property {AT['flat']}; {show} ActiveState {FLAT}")
+    times = f"{show} ActiveEnterTimestampMonotonic {FLAT}; {show} ExecMainStartTimestampMonotonic enforcerd"
+    seen_us, daemon_us = map(int, site.sh(node, times).split())
     site.rebuild(node, "initramfs-tools", INITRAMFS_TOOLS | {"/usr/share/initramfs-tools/hooks/lab": CRYPTTAB})
     boot(site, f"/dev/mapper/luks-{LUKS}")
+    assert seen_us > daemon_us, "systemd could have mounted the held map that dracut has made, before the gate"
 
 
 def test_a_btrfs_of_two_disks_of_which_one_has_a_cache(site):
