@@ -125,7 +125,8 @@ def decide(policy: Policy, intent: Intent, facts: Facts = NO_FACTS) -> Decision:
         return _unknown(policy, facts.unresolved or f"device {intent.dev} could not be described")
     candidates: list[Decision] = []
     in_part = False
-    for rule in rules_about(policy, intent):
+    rules = rules_about(policy, intent)
+    for rule in _for_loop(rules, intent) if intent.kind is UseKind.LOOP else rules:
         answer = match_rule(rule, intent)
         if answer is not Answer.NO:
             candidates.append(_by_rule(policy, rule, device, facts, intent.fstype))
@@ -137,6 +138,15 @@ def decide(policy: Policy, intent: Intent, facts: Facts = NO_FACTS) -> Decision:
         if not (in_part and default.default == "multi_attached"):  # the rule's lease is for all disks of the stack
             candidates.append(default)
     return max(candidates, key=lambda decision: decision.strictness)  # the first of equals
+
+
+def _for_loop(rules: Iterable[Rule], intent: Intent) -> Iterator[Rule]:
+    """Leave out each rule that lists only the writing open, if an earlier one has exempted that open."""
+    opens, is_exempt = replace(intent, kind=UseKind.WRITE_OPEN), False
+    for rule in rules:
+        if UseKind.LOOP in rule.on or not is_exempt:
+            yield rule
+        is_exempt |= match_rule(rule, opens) is Answer.YES
 
 
 def _permit(
@@ -351,11 +361,11 @@ def _possible(policy: Policy, device: Device, facts: Facts) -> Iterator[Decision
     open_uses = set(RULE_USES)  # uses that no rule has surely decided yet
     for rule in rules_about_device(policy, device):
         about = match_device(rule, device)
-        if about is Answer.NO or not rule.uses & open_uses:
+        if about is Answer.NO or not rule.on & open_uses:
             continue
         yield _by_rule(policy, rule, device, facts)
         if about is Answer.YES and not rule.is_narrow:
-            open_uses -= rule.uses
+            open_uses -= rule.uses if UseKind.WRITE_OPEN in open_uses else rule.on
     if open_uses:
         yield _by_default(policy, device, facts)
 

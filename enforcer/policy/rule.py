@@ -134,8 +134,9 @@ class Rule:
 
     @property
     def uses(self) -> frozenset[UseKind]:
-        """The uses that the rule decides: ``on``, and the loop devices that begin with an open that it decides."""
-        covers_loops = UseKind.WRITE_OPEN in self.on and self.mode is not RuleMode.OFF
+        """The uses that the rule decides: ``on``, and the loop devices that begin with an open that it lets pass."""
+        passes = self.mode is RuleMode.AUDIT or (self.mode, self.verdict) == (RuleMode.ENFORCE, RuleVerdict.LEASE)
+        covers_loops = passes and UseKind.WRITE_OPEN in self.on
         return self.on | {UseKind.LOOP} if covers_loops else self.on
 
     @property

@@ -173,7 +173,7 @@ class Host:
         """Why the first caller that was refused was refused, as the audit log has it."""
 
         def reasons() -> list[str]:
-            records = map(json.loads, self._log.read_text().split("\n")[:-1])
+            records = map(json.loads, self._log.read_text().split("\n")[:-1] if self._log.exists() else ())
             return [record["reason"] for record in records if record.get("effect") == "refuse"]
 
         wait_for(reasons)

@@ -262,6 +262,11 @@ class TestLoopFollowsWriteOpen:
     def test_mode_off_exempts_only_what_it_lists(self) -> None:
         assert guards(policy(rule(on=self.WRITING, mode=RuleMode.OFF)), device(LUN_A), self.SHARED).guarded
 
+    def test_a_later_rule_takes_no_exempt_disk_by_a_loop_that_it_does_not_list(self) -> None:
+        some = policy(rule("sbd", on=self.WRITING, mode=RuleMode.OFF), rule("san", on=self.WRITING))
+        assert not guards(some, device(LUN_A)).guarded
+        assert decide(some, intent(UseKind.LOOP, device(LUN_A))).action is PolicyVerdict.PERMIT
+
     def test_a_rule_against_writing_opens_refuses_no_read_only_loop_device(self) -> None:
         some = policy(rule(on=self.WRITING, verdict=RuleVerdict.REFUSE))
         assert decide_loop(some, intent(UseKind.LOOP, device(LUN_A))).action is PolicyVerdict.PERMIT

@@ -68,6 +68,13 @@ CORRECTED = (  # a text of 0.1.0, that of 0.2.0, and why it was changed
     ("policy generation 8, digest", f"policy generation 8, digest {'cd' * 8}", "the digest was not printed"),
     ('action is "pass", expected', 'verdict is "permit", expected', ONE_WORD),
 )
+WITH_LOOP = {  # by policy: since 0.7.0, a rule that audits or leases write-open also covers loop
+    "san": {"table: new, seen by node-2": "audited EBUSY new-array"},
+    "copies": {
+        "loop san": "lease enforce copies policy EBUSY 0s None",
+        "loop san, seen by node-2": "lease enforce copies policy EBUSY 0s True",
+    },
+}
 CORRECTED_SINCE_0_2: tuple[tuple[str, str, str], ...] = (  # a released text, today's, and why
     ("no event E-000000-1", "cannot tell whether there is an event E-000000-1", "it may be on the torn line"),
     ("in time, so on_deadline decided", "in time", "the key has no effect"),
@@ -134,7 +141,8 @@ def run_as_before(version: Version, command: str) -> dict:
 
 @each("name", lambda version: version.program.POLICIES)
 def test_a_policy_decides_as_it_did(version: Version, name: str) -> None:
-    assert program.decisions(version.program.POLICIES[name]) == version.answers["decisions"][name]
+    changed = WITH_LOOP.get(name, {})
+    assert program.decisions(version.program.POLICIES[name]) == version.answers["decisions"][name] | changed
 
 
 @with_commands
