@@ -34,6 +34,7 @@ from enforcer._next_boot.tables import (
     direct_dependencies,
     read,
     read_crypttab,
+    starts_the_system,
     system_disks,
     troubles,
     unit_name,
@@ -207,12 +208,13 @@ def _serve_hold(lines: Sequence[Line], directory: Path, prefix: str, etc: Path) 
         if any(re.search(rb"(?m)^\s*After\s*=", text) for text in own):
             return  # the site may start the daemon so late that these orders would make a cycle
         drop_in(directory, "enforcer-hold.service", "early", "[Unit]", "Before=sysinit.target")
-        waiting = {*json.loads((etc / f"{_HOLD}.json").read_bytes())["waiting"]}
+        waiting = {*json.loads((etc / f"{_HOLD}.json").read_bytes())["waiting"]}.difference(needed)
         is_replaced = os.path.lexists(etc / _EARLY_DAEMON)  # the site's file may put the daemon after a mount
         if (etc.parent / "usr/lib" / _EARLY_DAEMON).exists() and not is_replaced:
             # Local stacks start beside the daemon, which has the higher priority. Their mounts follow it anyway.
-            waiting.update(line.device for line in lines if line.device)
-        waiting.difference_update(needed)
+            by_place = (line for line in lines if starts_the_system(line._replace(options=()), prefix))
+            of_daemon = {line.device for line in dependencies(by_place, lines, Bond.FOLLOWS)}
+            waiting |= {line.device for line in lines if line.device} - of_daemon
         # The daemon may follow a tmpfs, which follows swap, or ZFS, which follows crypttab.
         first = (line for line in lines if line.fstype == "swap" or (line.unlocks and not line.ours))
         waiting -= {line.device for line in dependencies(first, lines, Bond.FOLLOWS)}

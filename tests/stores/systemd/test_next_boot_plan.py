@@ -125,8 +125,9 @@ def test_under_the_hold_the_limit_of_a_local_device_runs_only_once_an_early_daem
         node.put("etc/systemd/system/boot.target.d/more.conf", "[Unit]\nWants=enforcerd.service")
         node.put("etc/udev/enforcer-hold.conf", "")
         node.put("etc/udev/enforcer-hold.json", '{"waiting": []}')
-        noting(node, {}).boot("/dev/sda / ext4\n/dev/sdb /tmp ext4\n/dev/sdy /local ext4 defaults 0 2")
-        assert [x for x in "yb" if "enforcerd.service" in node.of(f"dev-sd{x}.device", "After")] == ["y"]
+        more = "/dev/sdc /boot ext4 defaults 0 2\n/dev/sdd /srv ext4 x-initrd.mount"
+        noting(node, {}).boot(f"/dev/sda / ext4\n/dev/sdb /tmp ext4\n/dev/sdy /local ext4 defaults 0 2\n{more}")
+        assert [x for x in "bcdy" if "enforcerd.service" in node.of(f"dev-sd{x}.device", "After")] == [*"cdy"]
 
 
 def test_under_the_hold_a_daemon_may_follow_the_filesystem_of_its_log():
