@@ -35,7 +35,7 @@ _FORGET = """
 enforcer setup --no-hold --yes
 systemctl -q --no-reload disable enforcerd; systemctl stop enforcerd enforcer-keeper; enforcerd --detach
 find /var/lib/enforcer /var/log/enforcer /run/enforcer /etc/enforcer/policy.d -xdev -type f -delete
-cp /root/enforcer.toml /etc/enforcer
+rm -f /etc/udev/enforcer-* /etc/enforcer/.enforcer.toml.last; cp /root/enforcer.toml /etc/enforcer
 """
 
 
