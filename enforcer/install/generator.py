@@ -210,8 +210,10 @@ def _serve_hold(lines: Sequence[Line], directory: Path, prefix: str, etc: Path) 
         drop_in(directory, "enforcer-hold.service", "early", "[Unit]", "Before=sysinit.target")
         waiting = {*json.loads((etc / f"{_HOLD}.json").read_bytes())["waiting"]}.difference(needed)
         is_replaced = os.path.lexists(etc / _EARLY_DAEMON)  # the site's file may put the daemon after a mount
-        if (etc.parent / "usr/lib" / _EARLY_DAEMON).exists() and not is_replaced:
-            # Local stacks start beside the daemon, which has the higher priority. Their mounts follow it anyway.
+        # A shutdown stops an unlocked device, and the daemon's stop would wait for one that stays busy.
+        unlocks = any(line.unlocks for line in lines)
+        if (etc.parent / "usr/lib" / _EARLY_DAEMON).exists() and not (is_replaced or unlocks):
+            # Local stacks start beside the daemon, which has the higher priority.
             by_place = (line for line in lines if starts_the_system(line._replace(options=()), prefix))
             of_daemon = {line.device for line in dependencies(by_place, lines, Bond.FOLLOWS)}
             waiting |= {line.device for line in lines if line.device} - of_daemon

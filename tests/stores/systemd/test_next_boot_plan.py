@@ -130,6 +130,17 @@ def test_under_the_hold_the_limit_of_a_local_device_runs_only_once_an_early_daem
         assert [x for x in "bcdy" if "enforcerd.service" in node.of(f"dev-sd{x}.device", "After")] == [*"cdy"]
 
 
+def test_under_the_hold_the_stop_of_an_early_daemon_waits_for_no_unlocked_device():
+    with installed() as node:
+        node.put(layout.EARLY[1:], layout.early().text)
+        node.put("etc/systemd/system/boot.target.d/more.conf", "[Unit]\nWants=enforcerd.service")
+        node.put("etc/udev/enforcer-hold.conf", "")
+        node.put("etc/udev/enforcer-hold.json", '{"waiting": []}')
+        noting(node, {"/dev/sdy": LOCAL, "/dev/mapper/data": LOCAL})
+        node.boot("/dev/mapper/data /srv ext4", crypttab="data /dev/sdy none luks")
+        assert "enforcerd.service" not in node.of("dev-mapper-data.device", "After")
+
+
 def test_under_the_hold_a_daemon_may_follow_the_filesystem_of_its_log():
     with installed() as node:
         node.put(layout.EARLY[1:], layout.early().text)
