@@ -7,6 +7,7 @@ The root is a volume on a multipath LUN, in a group that also has a thin pool. T
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 
 import pytest
@@ -68,6 +69,7 @@ dd if=root.raw of="$1" bs=1M seek=2 conv=sparse,notrunc,fsync status=none; rm ro
 """
 MOUNTED = "findmnt / | grep own-root && mountpoint /var/log && mountpoint /tmp && mountpoint /srv/off"
 OWN_STACKS = {"md:log", "md:off"}
+POOLS = {"own-pool-tpool", "own-data", "new-pool-tpool", "new-v"}  # this node is their home
 
 
 @pytest.fixture(scope="module")
@@ -120,14 +122,15 @@ def test_an_initramfs_from_before_the_hold_boots_a_root_that_is_newer_than_the_l
 
 
 @pytest.mark.parametrize(("tool", "switches"), [("initramfs-tools", ""), ("dracut", "rd.lvm.lv=own/root rd.auto=1")])
-def test_the_system_starts_and_the_other_stacks_of_its_group_do_not(site, tool, switches):
+def test_the_initramfs_starts_only_the_system_and_the_pools_come_back_after_the_gate(site, tool, switches):
     (node,) = site.nodes
     site.rebuild(node, tool)
     await_findings(site, set())
     assert boot(site, switches) == "running"
     site.sh(node, f"{MOUNTED} && ls /dev/own/flat /dev/new/tmp")
-    assert site.stacks(node) == OWN_STACKS
-    assert "own-flat" not in node.get("/run/lab/at-switch-root").decode()
+    assert re.findall(r"^(?:own|new)-\S+", node.get("/run/lab/at-switch-root").decode(), re.M) == ["own-root"]
+    assert site.stacks(node) == OWN_STACKS | POOLS
+    assert site.sh(node, "journalctl -b -q -u 'enforcer-stack@*' | grep -c 'starting the volume'") == "2"
 
 
 def test_a_snapshot_of_the_root_would_start_with_it_and_so_stays_a_finding(site):
