@@ -7,7 +7,7 @@ A disk that is absent keeps its entries, because the daemon starts before the ne
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 from dataclasses import asdict, dataclass, replace
 from typing import Any, NamedTuple
 
@@ -41,6 +41,9 @@ class Memory(NamedTuple):
 
     disks: Mapping[str, Disk]  # by the key of the whole disk
     own: Mapping[str, Listing]  # by the path of a device that the system needs
+
+    def held_luns(self) -> set[str]:
+        return {disk.lun for disk in self.disks.values() if not _is_free(disk)}
 
     def as_json(self) -> dict[str, object]:
         def short(entries: Listing) -> dict[str, object]:
@@ -80,9 +83,9 @@ def joined(parts: Iterable[Listing]) -> Listing:
 class Plan:
     """``listing`` and ``memory`` are the result."""
 
-    def __init__(self, survey: Survey, before: Memory, seen_by: Mapping[str, frozenset[str]], new: Set[str]) -> None:
-        """``seen_by``: LUN -> the other nodes that see it. ``new``: LUNs that came after the store's last answer."""
-        self._survey, self._seen_by = survey, seen_by
+    def __init__(self, survey: Survey, before: Memory, facts: Callable[[str], Facts], new: Set[str]) -> None:
+        """``facts(lun)``: what is known of an absent LUN. ``new``: LUNs that came after the store's last answer."""
+        self._survey, self._facts = survey, facts
         self._masks = Listing(tuple(masks.rules_of(survey.policy)), unseen=("yes",) * can_refuse(survey.policy))
         own = {key: entries for key, entries in before.own.items() if survey.still_needs(key)}
         own |= {path: self._of_system({device.dev, *device.below}, path) for path, device in survey.own.items()}
@@ -95,6 +98,7 @@ class Plan:
         disks = {key: self._present(key, devices) for key, devices in on_disk.items()}
         # Another node may have had a new disk for long, so only the store can prove that it is local.
         self.unproven = {key for key, x in disks.items() if x.lun in new and key not in before.disks and _is_free(x)}
+        self.unproven |= {key for key, x in disks.items() if _is_free(x) and any(map(self._awaits_claim, on_disk[key]))}
         disks = {key: disk for key, disk in disks.items() if key not in self.unproven}
         self._add_private(disks)
         self._by_disk = Listing(joined([system, *(disk.entries for disk in disks.values()), self._masks]).rules)
@@ -119,6 +123,12 @@ class Plan:
         if any(_whole(place.disk) in self.unproven for place in places):
             return None
         return all(self.listing.verdict(place) is FREE for place in places)
+
+    def _awaits_claim(self, device: Device) -> bool:
+        survey, facts = self._survey, self._survey.devices[device.dev].facts
+        return (
+            facts.pending and device.dev not in survey.exempt and survey.enforces(device, replace(facts, unproven=True))
+        )
 
     def _add_private(self, disks: dict[str, Disk]) -> None:
         """Give each local disk the UUIDs of all that lies on it."""
@@ -163,9 +173,12 @@ class Plan:
 
     def _absent(self, key: str, disk: Disk) -> Disk:
         """Judge it by today's policy, so that it leaves the list with its rule."""
-        transport, facts = key.rpartition("/")[2], Facts(self._seen_by.get(disk.lun, frozenset()))
+        transport, facts = key.rpartition("/")[2], self._facts(disk.lun)
         device = Device(DevNum(0, 0), "", (ResourceId(disk.lun),), disk.names, attached_by=transport)
         default = HOLD if self._survey.enforces(device, facts) else FREE
+        is_unclaimed = default is HOLD and not self._survey.enforces(device, replace(facts, unproven=False))
+        if is_unclaimed and (_is_free(disk) or not (disk.volume_names or _of_content(disk.entries).rules)):
+            return replace(disk, entries=Listing())  # it returns as a new disk, which starts once it is private
         has_volumes = disk.volume_names and self._survey.enforces(replace(device, aliases=disk.volume_names), facts)
         if default is FREE and not has_volumes:
             return replace(disk, entries=Listing(self._default(key, FREE), private=disk.entries.private))

@@ -15,7 +15,7 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.findings import Finding, ranked
 from enforcer.model.resource import Device
 from enforcer.policy import parse
-from enforcer.policy.engine import Facts, Guarding, guards
+from enforcer.policy.engine import Guarding, guards
 from enforcer.policy.rules import Policy
 
 
@@ -28,7 +28,7 @@ def uses(node: ThisNode, counts: Counts, resolve: Callable[[str], str] | None = 
 def guarding(policy: Policy, node: ThisNode, device: Device) -> Guarding:
     """Say how the daemon would guard a device."""
     seen_by = (name for resource in device.resources for name in (node.seen or {}).get(resource.lun, ()))
-    return guards(policy, device, Facts(node.judged.get(str(device.dev)) or frozenset(seen_by), alone=node.alone))
+    return guards(policy, device, node.facts(device, node.judged.get(str(device.dev)) or frozenset(seen_by)))
 
 
 def findings(policy: Policy, node: ThisNode) -> list[Finding]:

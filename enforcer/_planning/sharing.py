@@ -11,7 +11,7 @@ from enforcer._planning import _cib
 from enforcer._planning.this_node import ThisNode
 from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import LOOK_LOCAL, UNKNOWN_TRANSPORT, Device, ResourceId
-from enforcer.policy.engine import Facts, Guarding, guards
+from enforcer.policy.engine import Guarding, guards
 from enforcer.policy.match import Answer, match_device, rules_about_device
 from enforcer.policy.rules import Policy, Rule, RuleMode
 
@@ -68,7 +68,7 @@ class Sharing:
     def guarding(self, policy: Policy, device: Device) -> Guarding:
         """Say how the daemon would guard a device."""
         seen_by = frozenset({"another node"} if self.luns(device) & self.seen else ())
-        return guards(policy, device, Facts(seen_by, alone=self.node.alone))
+        return guards(policy, device, self.node.facts(device, seen_by))
 
     def by_rule(self, policy: Policy) -> dict[str, list[Device]]:
         """List the devices that each rule fits and no earlier one exempts. A group counts also if it is not active."""

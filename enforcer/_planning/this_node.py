@@ -15,6 +15,7 @@ from enforcer.audit.loose import mappings, number, text, texts
 from enforcer.model._fenced_nodes import FencedNodes
 from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import Device, ResourceId
+from enforcer.policy.engine import Facts
 
 if TYPE_CHECKING:
     from enforcer.settings import Settings
@@ -42,6 +43,12 @@ class ThisNode:
     _settings: Settings | None = None
     starts_daemon: bool = False  # one will have run with the policy before the next boot
     enforced: frozenset[str] = frozenset()  # the numbers of the devices on which the daemon enforces
+    claimed_by: SeenBy = field(default_factory=dict)  # for the number of each device that is known not to be private
+
+    def facts(self, device: Device, seen_by: frozenset[str], unresolved: str = "") -> Facts:
+        """Add what the daemon knows of the claims on a device."""
+        claimed_by = self.claimed_by.get(str(device.dev))
+        return Facts(seen_by, unresolved, self.alone, claimed_by is not None, claimed_by=claimed_by or frozenset())
 
 
 def used_on(node: ThisNode) -> frozenset[ResourceId]:
@@ -85,6 +92,9 @@ def look(socket: Path | str, root: Path = Path("/")) -> ThisNode:
         _used(told),
         settings,
         enforced=frozenset(text(each, "dev") for each in mappings(told, "devices") if _is_enforced(each)),
+        claimed_by={
+            text(x, "dev"): frozenset(texts(x, "claimed_by")) for x in mappings(told, "devices") if "claimed_by" in x
+        },
     )
 
 

@@ -64,7 +64,7 @@ def _answer(policy: Policy, device: Device, node: ThisNode, options: Namespace) 
         seen_by = frozenset(
             name for resource in (*device.resources, *device.former) for name in node.seen.get(resource.lun, ())
         )
-    judged = judge(policy, intent, Facts(seen_by or frozenset(), device.problem, node.alone))
+    judged = judge(policy, intent, node.facts(device, seen_by or frozenset(), device.problem))
     if_shared = ""
     if seen_by is None and device.resources:
         shared = judge(policy, intent, Facts(frozenset({"another node"}), device.problem, node.alone))

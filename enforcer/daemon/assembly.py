@@ -32,6 +32,7 @@ from enforcer.daemon._cib_disks import wiring as cib_wiring
 from enforcer.daemon._hold import wiring as hold_wiring
 from enforcer.daemon._outdated import wiring as outdated_wiring
 from enforcer.daemon.backends import Guarantees, OfName, make_view
+from enforcer.daemon.claims import wiring as claims_wiring
 from enforcer.daemon.control import Answer, Control
 from enforcer.daemon.core import Base, Start, opened_base
 from enforcer.daemon.disks import wiring as disks_wiring
@@ -131,6 +132,7 @@ async def put_together(
     stack.push_async_callback(tasks.close)  # if the start fails before the other loops begin
     await open_store(base.store, base.store_state, Path(base.settings.paths.state_dir), tasks)
     cib = cib_wiring.make_watch(base, devices)
+    claimant = await claims_wiring.recall(base, devices, cib)
     view = make_view(base.settings, devices.resolve, base.recorder.notice, base.disks, cib.hear)
     outside.push_async_callback(view.close)
     files = Files(base.settings, lambda: configuration.taken, audit_only=start.audit_only)
@@ -173,6 +175,7 @@ async def put_together(
             pods=kubernetes.stages,
             pools=pools.watch,
             outdated=outdated.watch,
+            inherit=claimant.inherit if claimant else None,
         )
     )
     reserving = await stack.enter_async_context(reserving_wiring.wired(base, core))
@@ -205,6 +208,7 @@ async def put_together(
         leasing.peer_uses,
         disk_leases,
         homes.entries,
+        claimant,
     )
     queries = stack.enter_context(queries_wiring.wired(base, core, rounds.conflicts, report.unasked, mounted.places))
     features: Feature = together(

@@ -137,7 +137,8 @@ class Replaying:
         mount = (line.fstype, line.source_path, line.target if self._by_target else "")
         by = line.caller
         who = (by.uid, by.comm, by.exe, "", by.cgroup, by.unit) if self._by_caller else (0, "", "", "", "", "")
-        return self._decide(kind, mount, who, judged, line.device is not None)
+        unproven = line.default == "multi_attached" and judged.verdict == "lease"  # no private disk gets this
+        return self._decide(kind, mount, who, judged, line.device is not None, unproven)
 
     def _take(self, line: JudgedLine, judged: Judged | None, *, older: bool) -> None:
         if judged is not None and self._by_transport and any(map(_lacks_transports, judged.devices)):
@@ -171,6 +172,7 @@ class Replaying:
         who: tuple[int, str, str, str, str, str],
         judged: Judged,
         numbered: bool,
+        unproven: bool,
     ) -> Decision:
         """As ``workflow/requests/policy_stage.py`` asks. Without a ``kind``, as the kernel's guard does."""
         caller = Caller(0, 0, *who)
@@ -178,7 +180,7 @@ class Replaying:
         intent = Intent(0, UseKind(kind or "mount"), caller, *mount, dev=dev, source_cut=judged.source_cut)
         found = []
         for at, each in enumerate(judged.devices):
-            device, facts, guarding = self._device(each, judged.alone)
+            device, facts, guarding = self._device(each, judged.alone, unproven)
             facts = facts if at else replace(facts, unresolved=judged.unresolved)
             intent = replace(intent, device=device)
             if kind == UseKind.LOOP:
@@ -189,12 +191,12 @@ class Replaying:
             return decide(self._policy, intent, Facts(unresolved=judged.unresolved))
         return max(found, key=lambda each: each.strictness)
 
-    def _described(self, told: JudgedDevice, alone: bool) -> tuple[Device, Facts, Guarding]:
+    def _described(self, told: JudgedDevice, alone: bool, unproven: bool) -> tuple[Device, Facts, Guarding]:
         twins, backing = (tuple((x[0], x[-1]) for x in pairs if x) for pairs in (told.twins, told.backing))
         device = Device(_SOME, "it", tuple(map(ResourceId.parse, told.resources)), told.aliases, system=told.system)
         device = replace(device, problem=told.problem, unidentified=told.unidentified, twins=twins, backing=backing)
         device = replace(device, transports=frozenset(told.transports))
-        facts = Facts(frozenset(told.seen_by), told.problem, alone)
+        facts = Facts(frozenset(told.seen_by), told.problem, alone, unproven)
         return device, facts, guards(self._policy, device, facts)
 
     def _guessed(self, line: Line) -> Judged | None:
@@ -209,7 +211,7 @@ class Replaying:
         seen_by = ("another node",) if line.holder or line.default == "multi_attached" else ()
         told = JudgedDevice(device.resources, (*device.aliases, *of_lvm), seen_by)
         rule = self._policy.rule(line.rule) if len(device.aliases) >= MAX_ALIASES else None
-        if rule is not None and match_device(rule, self._device(told, False)[0]) is Answer.NO:
+        if rule is not None and match_device(rule, self._device(told, False, False)[0]) is Answer.NO:
             return None
         return Judged(verdict, devices=(told,))
 

@@ -20,6 +20,7 @@ entry                             means
 ``about-disk:system-id:ID``       its LVM system ID, unless that is the node's name
 ``about-disk:unleased:LUN``       it may use this guarded LUN without a lease, any for ``*``, none for ``-``
 ``about-disk:use:KIND:RESOURCE``  it can write there without a lease; KIND is ``system`` for its own system, or ``data``
+``about-disk:claims:RUNS``        the listed LUNs that it may use without a lease (``disk_claims.py``), from 0.7.0 on
 ``about-disk:home:KEY:RANK``      it has used that held stack, and the highest rank did last (``daemon/homes/ranks.py``)
 ``about-disk:home:all``           it names every held stack that it has used last, from 0.7.0 on
 ``about-disk:left``               it has left this cluster by ``enforcer store confirm``
@@ -39,6 +40,8 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from enforcer.model import disk_claims
+from enforcer.model.disk_claims import Claim
 from enforcer.model.lease import Holder
 from enforcer.model.resource import ResourceId
 
@@ -55,6 +58,7 @@ ANY_LUN, _NO_LUN, _MOST_UNLEASED = "*", "-", 20
 STATE = f"{_DISK}state:"
 USE, LEFT = f"{_DISK}use:", f"{_DISK}left"
 HOME = f"{_DISK}home:"
+CLAIMS = f"{_DISK}claims:"
 MOVED = f"{_DISK}moved"
 JOINED = f"{_DISK}joined:"
 MOST_KEPT, MOST_WHY = 20, 200
@@ -86,6 +90,12 @@ def uses_in(entries: Iterable[str]) -> frozenset[UnleasedUse]:
     return frozenset([UnleasedUse(ResourceId.parse(name), kind == "system") for kind, _, name in told if name])
 
 
+def claims_in(entries: Collection[str]) -> frozenset[str]:
+    """Read only the claimed LUNs. Most records have none, and are not parsed."""
+    runs = next((entry.removeprefix(CLAIMS) for entry in entries if entry.startswith(CLAIMS)), "")
+    return frozenset(read(entries).claims or () if any(kind in runs for kind in Claim) else ())
+
+
 @dataclass(frozen=True, slots=True)
 class Published:
     """What one node has published."""
@@ -105,6 +115,7 @@ class Published:
     unleased: frozenset[str] | None = None  # None: it does not say, as before 0.5.0
     uses: frozenset[UnleasedUse] = frozenset()
     homes: frozenset[str] = frozenset()  # whole entries, which ``read`` leaves out
+    claims: Mapping[str, Claim] | None = None  # None: it does not say
 
     @property
     def older(self) -> bool:
@@ -123,6 +134,7 @@ class Published:
         if self.unleased is not None:
             unleased = self.unleased if len(self.unleased) <= _MOST_UNLEASED else [ANY_LUN]
             said += [_UNLEASED + lun for lun in unleased or [_NO_LUN]]
+        said += [] if self.claims is None else [CLAIMS + disk_claims.write(self.claims, self.luns)]
         said += [STATE + self.state] if self.state else []
         uses = [use.entry() for use in self.uses]
         room = MOST_BYTES - min(sum(map(len, uses)), FEW_USES_BYTES)
@@ -171,6 +183,7 @@ def read(entries: Collection[str]) -> Published:
     host = next((entry.removeprefix(_HOST) for entry in entries if entry.startswith(_HOST)), "")
     system_id = next((entry.removeprefix(_SYSTEM_ID) for entry in entries if entry.startswith(_SYSTEM_ID)), "")
     unleased = frozenset(entry.removeprefix(_UNLEASED) for entry in entries if entry.startswith(_UNLEASED))
+    claims = next((entry.removeprefix(CLAIMS) for entry in entries if entry.startswith(CLAIMS)), None)
     return Published(
         luns,
         frozenset(former),
@@ -186,4 +199,5 @@ def read(entries: Collection[str]) -> Published:
         system_id,
         unleased - {_NO_LUN} if unleased else None,
         uses_in(entries),
+        claims=None if claims is None else disk_claims.read(claims, luns),
     )

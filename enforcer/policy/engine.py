@@ -57,6 +57,9 @@ class Facts:
     seen_by: frozenset[str] = frozenset()  # other nodes that see one of the LUNs
     unresolved: str = ""  # why part of what the use touches could not be resolved, or empty
     alone: bool = False  # no other node asks this lease store, so a name that only this node knows is enough
+    unproven: bool = False  # one of the LUNs is not proven private
+    pending: bool = False  # and the next round may prove it
+    claimed_by: frozenset[str] = frozenset()  # other nodes that may use one of the LUNs without a lease
 
 
 NO_FACTS = Facts()
@@ -250,6 +253,8 @@ def _by_default(policy: Policy, device: Device | None, facts: Facts) -> Decision
         fenced = isinstance(facts.seen_by, FencedNodes)
         lease = (defaults.multi_attached is MultiAttached.LEASE or fenced) and not trouble
         why = f"no rule matches, and only fenced nodes see it too: {nodes}" if fenced else why
+        if lease and facts.claimed_by:
+            lease, why = False, f"no rule matches, and {min(facts.claimed_by)} has claimed it as its private disk"
         return Decision(
             PolicyVerdict.LEASE if lease else PolicyVerdict.REFUSE,
             RuleMode.AUDIT if defaults.multi_attached is MultiAttached.AUDIT else RuleMode.ENFORCE,
@@ -268,6 +273,16 @@ def _by_default(policy: Policy, device: Device | None, facts: Facts) -> Decision
             "no rule permits it",
             default="implicit",
             errno=errno.EPERM,
+            generation=policy.generation,
+        )
+    if facts.unproven and defaults.multi_attached in (MultiAttached.REFUSE, MultiAttached.LEASE):
+        trouble = _trouble(device, facts)
+        return Decision(
+            PolicyVerdict.REFUSE if trouble else PolicyVerdict.LEASE,
+            RuleMode.ENFORCE,
+            trouble or "no rule matches, and it is not proven private",
+            default="multi_attached",
+            errno=errno.EAGAIN if facts.pending else errno.EBUSY,
             generation=policy.generation,
         )
     return _permit(policy, "no rule matches", default="implicit")

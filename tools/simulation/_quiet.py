@@ -40,6 +40,17 @@ def settle(site: Site) -> None:
     if not _revive(site):  # a fence agent was still at work
         settle(site)
     until_joined(site)
+    _until_shared(site)
+
+
+def _until_shared(site: Site) -> None:
+    """Wait for the end of each claim. Every node lists the site's LUNs by now."""
+
+    def claiming() -> list[str]:
+        return [x.boot_id for x in site.judges.kernels if any(site.judges.has_claimed(x, lun) for lun in site.luns)]
+
+    if not until(lambda: not claiming(), CALM_S):
+        fail("stuck", f"{claiming()} still claim a LUN that other nodes list")
 
 
 def until_joined(site: Site) -> None:

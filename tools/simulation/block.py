@@ -141,12 +141,12 @@ class BlockLayer:
         self.announce("add", device)
         return device
 
-    def add_disk(self, lun: Lun, login: str) -> Device:
-        """A disk gets the lowest number that is neither present nor still open."""
+    def add_disk(self, lun: Lun, login: str, wire: str = "host0") -> Device:
+        """A disk gets the lowest number that is neither present nor still open. ``wire``: its place in sysfs."""
         taken = {*self.devices, *(file.device.dev for file in self.files)}
         slot = next(slot for slot in itertools.count() if DevNum(8, 16 * slot) not in taken)
         disk = Device(f"sd{chr(ord('a') + slot)}", DevNum(8, 16 * slot), lun, login=login)
-        directory = self.machine.lun(disk.name, disk.dev, lun.name, size=SECTORS)
+        directory = self.machine.lun(disk.name, disk.dev, lun.name, wire=wire, size=SECTORS)
         if lun.array.lio:
             self.machine.write(directory / "device/vendor", "LIO-ORG \n")
         return self.add(disk)

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from functools import partial
 
 from enforcer.kernel.abi import GuardFlag, GuardState
+from enforcer.model.disk_facts import claims_in
 from enforcer.model.resource import DevNum
 from tools.simulation import messages
 from tools.simulation._promises import Promises
@@ -143,6 +144,8 @@ class Judges:
         if own := [lease for key, lease in leases.items() if key.startswith(covering)]:
             file.unprotected = False
             self._promises.of_writer(kernel, file, own)
+        elif self.has_claimed(kernel, device.lun):
+            kernel.conditions.note(messages.CLAIMED)
         elif not file.unprotected:
             world.wrong("no-lease", f"{kernel.boot_id} can write to {device.name}, and etcd has no lease for that")
         if file.is_ungated:
@@ -152,6 +155,11 @@ class Judges:
         for other in self.kernels if not file.direct else ():
             for cached in other.block.devices.values() if other is not kernel else ():
                 cached.outdated |= cached.overlaps(device)
+
+    def has_claimed(self, kernel: Kernel, lun: Lun) -> bool:
+        """No claim stands in for the lease of a LUN that has a rule."""
+        record = self._etcd.records("seen/").get(kernel.node, {})
+        return not (self._setup.ruled and lun in self._luns) and lun.name in claims_in(record.get("luns", ()))
 
     def begins(self, kernel: Kernel, file: File) -> None:
         """Judge a file that has just become a writer."""
@@ -166,6 +174,7 @@ class Judges:
     def first_use(self, kernel: Kernel, lun: Lun) -> None:
         """Judge a use of a LUN that no node had open or leased when the caller came."""
         excused = self._had(kernel, "unreserved", messages.LAPSE)  # the warning has been judged
+        excused |= self.has_claimed(kernel, lun)
         if self._setup.takeover == "reserve" and not (lun.array_of(kernel.node).type or excused):
             world.wrong("unreserved", f"{kernel.boot_id} uses the free {lun.name} without a reservation")
 

@@ -16,6 +16,7 @@ LAPSE = "lapse"  # this boot has lost its session, and has had a lease or a use 
 CONFLICT = "conflict"  # it has reported a disk that is in use on two nodes
 OUSTED = "ousted"  # after a lapse or a boot with a stack, it has a LUN open on which another boot has a lease
 UNLEASED = "unleased"  # a use from before the installation has not had its lease yet
+CLAIMED = "claimed"  # it writes to a LUN under a claim, without a lease
 SYSTEM = "system"  # the root filesystem lies on a shared LUN
 NO_SESSION = "no-session"
 CUT = "cut"  # the revoker has taken a disk down, or deleted it
@@ -53,7 +54,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "the lease store went back in time": (RESTORED,),
     "is not handed over to": (ANYWHERE + "migrate",),
     "is not handed over to .*: the lease store did not answer": _HELD_UP,
-    "no reservation is used: it was in use here before": ("older-use", "older-reader", "unreserved"),
+    "no reservation is used: it was in use here before": ("older-use", "older-reader", "unreserved", CLAIMED),
     "no reservation is used: .* uses it without a reservation": (ANYWHERE + "unreserved",),
     "no reservation is used: the system of .* lives on": (ANYWHERE + SYSTEM,),
     "no reservation is used: .* uses .* without a lease": (ANYWHERE + "older-use", ANYWHERE + LAPSE),

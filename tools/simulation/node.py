@@ -63,6 +63,7 @@ on = ["mount", "swap", "write-open", "dm-load"]
 match = { device = "wwn-*" }
 mode = "enforce"
 """
+_NO_RULE = '[defaults]\nmulti_attached = "lease"\n'
 _GHOSTS_S = 0.5  # between two counts
 _FILES = {
     "usr/lib/systemd/system-generators/enforcer-fstab-generator": "",
@@ -106,7 +107,8 @@ class Node:
         self.switch = Switch(self.conditions, lambda: self.boot.host.on, self._switched_off)
         self.switches: dict[str, Switch] = {}  # of all nodes
         (place / "policy.d").mkdir(parents=True)
-        (place / "policy.d/50-san.toml").write_text(_POLICY + f'wait = "{setup.wait_s}s"' * bool(setup.wait_s))
+        rule = _POLICY + f'wait = "{setup.wait_s}s"' * bool(setup.wait_s)
+        (place / "policy.d/50-san.toml").write_text(rule if setup.ruled else _NO_RULE)
         text = _SETTINGS.format(place=place, ttl_s=setup.ttl_s, renew_s=setup.ttl_s // 6)
         (place / "enforcer.toml").write_text(text + _TAKEOVERS[setup.takeover] + self._fencing())
         self.settings = settings.load(place / "enforcer.toml")

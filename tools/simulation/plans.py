@@ -53,6 +53,8 @@ def make(seed: int, **fixed: Any) -> Plan:
         install_s=dice.choice((0, 1)),
         lio=bool(seed % 2),
     )
+    if random.Random(f"rule {seed}").random() < 0.5:
+        setup = replace(setup, ruled=False, wait_s=0)  # only a rule lets a caller wait for a lease
     if seed % 10 in (9, 0):
         name = list(EPISODES)[(seed - 1) // 10 % len(EPISODES)]
         setup = replace(setup, stack=dice.choice(EPISODES[name].stacks), takeover=dice.choice(EPISODES[name].takeovers))

@@ -35,6 +35,7 @@ class Setup:
     volumes: int = 2  # of the stack "volumes"
     agents: str = ""  # each node has a fence agent, which runs "by-hand" or "on-demand"
     lio: bool = False  # the storage array is LIO
+    ruled: bool = True  # a rule enforces on the LUNs, and not the default
 
 
 class Mark(NamedTuple):

@@ -89,13 +89,17 @@ class Use:
             self._say(f"failed: {error.strerror}")
 
     def _is_covered(self) -> bool:
-        """Only the first node uses disks before its gate does. The others wait until those uses have their leases."""
+        """Only the first node uses disks before its gate does. The others wait until those uses have their leases.
+
+        They also wait for the end of the claims that they made while the first node could not list its disks.
+        """
         first = self._site.nodes[0].boot
         if self._site.setup.install_s and first.id.endswith(".1") and first.host.on:
             if self._boot is first:
                 return True
             older = (file for file in first.kernel.block.files if file.unprotected and file.writes and file.device.lun)
-            if not first.kernel.gate.enforces or any(older):
+            claims = (self._site.judges.has_claimed(self._kernel, lun) for lun in self._site.luns)
+            if not first.kernel.gate.enforces or any(older) or any(claims):
                 return False
         return self._kernel.gate.enforces
 

@@ -33,6 +33,7 @@ from enforcer.cluster.kubernetes.records import NodeDisk, write_use
 from enforcer.cluster.kubernetes.stances import DEPARTED, DETACHED, SILENT, UNKNOWN, Sharer, Stance, luns_of
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS
+from enforcer.model.disk_facts import claims_in
 from enforcer.model.lease import Holder
 
 FEW = 32  # for more new LUNs than this, one list of all records costs less than a list for each
@@ -234,7 +235,7 @@ class Neighbours:
         return watchers
 
     async def _keep(self, me: Sharer, choice: _Choice, found: _Found) -> None:
-        """Publish the result. Keep the neighbours, all that must be told, and all that use a disk without its lease."""
+        """Publish the result. Keep the neighbours, all that must be told, and all that may use a disk unleased."""
         mine = me.record
         self._told = {node: until_ns for node, until_ns in self._told.items() if boot_ns() < until_ns}
         self._relied = {each: node for each, node in self._relied.items() if node in found and found[node].record.tells}
@@ -243,6 +244,7 @@ class Neighbours:
         await self._own.change(lambda _: stances.fields(me, choice.nodes, choice.misses) | {"tells": sorted(tells)})
         kept = {*choice.nodes.values(), *choice.misses, *self._relied.values(), *unaware}
         kept |= {node for node, each in found.items() if each.record.uses and each.record.sees & mine.sees}
+        kept |= {node for node, each in found.items() if claims_in(each.record.entries) & mine.sees}
         self.records = {node: found[node].record for node in sorted(kept)}
         self._choice = choice
         self._sought.clear()

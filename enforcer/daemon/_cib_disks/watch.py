@@ -85,7 +85,18 @@ class CibWatch:
         except Exception as error:  # no CIB may end the daemon
             self._results.fail(error)
 
+    async def named(self, resources: Sequence[Managed]) -> list[Device]:
+        """List the devices that the resources name, as far as no other node lists them."""
+        _, named = await self._name(resources, WithoutRule.unshared)
+        return [device for resource in resources for device in named.of(resource)]
+
     async def _find(self, resources: Sequence[Managed]) -> list[Finding]:
+        disks, named = await self._name(resources, WithoutRule.may_have_labels)
+        return await asyncio.to_thread(disks.findings, named)
+
+    async def _name(
+        self, resources: Sequence[Managed], to_read: Callable[[WithoutRule], list[Device]]
+    ) -> tuple[WithoutRule, NamedDevices]:
         policy, known = self._policy.now, dict(self._devices.known)
         paths = {path for each in resources for path in each.devices}
 
@@ -93,9 +104,9 @@ class CibWatch:
             disks = WithoutRule(policy, known, alone=self._devices.alone)
             sites = {path: self._locate(path) for path in paths}
             found = {path: known[site.dev].own for path, site in sites.items() if site and site.dev in known}
-            return disks, found, disks.may_have_labels() if needs_labels(resources, found) else []
+            return disks, found, to_read(disks) if needs_labels(resources, found) else []
 
         disks, found, unread = await asyncio.to_thread(look)
         labels = await self._groups(unread)
         devices = (each.own for each in known.values())
-        return await asyncio.to_thread(lambda: disks.findings(NamedDevices(resources, devices, found, labels)))
+        return disks, await asyncio.to_thread(NamedDevices, resources, devices, found, labels)

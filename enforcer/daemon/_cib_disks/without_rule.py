@@ -35,16 +35,20 @@ class WithoutRule:
         }
 
     def may_have_labels(self) -> list[Device]:
-        """List the devices whose label of LVM could make a finding.
+        """List the devices whose label of LVM could make a finding."""
+        return [each for each in self._plain() if any(self._open_disks(each))] if self._open else []
 
-        A label in a logical volume is a guest's. A map stands for its paths. DRBD is not opened, nor its disk.
-        """
-        devices = [each.own for each in self._known.values()] if self._open else []
+    def unshared(self) -> list[Device]:
+        """List the devices whose label of LVM could keep them from being claimed."""
+        return [each for each in self._plain() if not (each.system or self._known[each.dev].facts.seen_by)]
+
+    def _plain(self) -> list[Device]:
+        """A label in a logical volume is a guest's. A map stands for its paths. DRBD is not opened, nor its disk."""
+        devices = [each.own for each in self._known.values()]
         maps = (each for each in devices if each.carrier and not _is_volume(each))
         hidden = {dev for each in maps for dev in each.below}
         hidden |= {dev for each in devices if each.backing for dev in (each.dev, *each.below)}
-        plain = (each for each in devices if each.size_bytes and each.dev not in hidden and not _is_volume(each))
-        return [each for each in plain if any(self._open_disks(each))]
+        return [each for each in devices if each.size_bytes and each.dev not in hidden and not _is_volume(each)]
 
     def findings(self, named: NamedDevices) -> list[Finding]:
         """Make one finding for each disk."""

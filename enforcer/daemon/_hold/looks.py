@@ -22,7 +22,9 @@ from enforcer.daemon._hold import notes
 from enforcer.linux.distribution import text_of
 from enforcer.model.findings import Finding, finding
 from enforcer.model.resource import DevNum
+from enforcer.policy.engine import Facts
 from enforcer.policy.rules import Policy
+from enforcer.workflow.disks.other_nodes import can_be_claimed
 
 _OF_KERNEL = ("root", "resume", "mount.usr")
 
@@ -45,7 +47,14 @@ class Node:
         last = {name: value for name, _, value in switches if name in _OF_KERNEL}
         named = [tables.Line(0, (), value, "", "", (), False).disk for value in last.values()]
         own = filter(None, (*tables.system_disks(boot.lines, sys.prefix), *named, self.store_device))
-        return Survey(self.root, policy, devices, own), boot
+        return Survey(self.root, policy, self._until_settled(devices), own), boot
+
+    def _until_settled(self, devices: Mapping[DevNum, Seen]) -> Mapping[DevNum, Seen]:
+        """Most new disks prove private in a round, so only those that were held before count as enforced till then."""
+        pending = {dev: each for dev, each in devices.items() if each.facts.pending}
+        held = plan.memory_from(layers.stored(self.root)).held_luns() if pending else set()
+        new = ((dev, x) for dev, x in pending.items() if held.isdisjoint(each.lun for each in x.device.resources))
+        return {**devices, **{dev: Seen(x.device, replace(x.facts, unproven=False)) for dev, x in new}}
 
 
 class Cluster(NamedTuple):
@@ -54,6 +63,11 @@ class Cluster(NamedTuple):
     seen_by: Mapping[str, frozenset[str]]  # LUN -> the other nodes that see it
     new: Set[str]  # the LUNs that came after the store's last answer
     managed: Mapping[str, bool]  # whether Pacemaker moves a group, for those of which it has told
+    private: Set[str] | None  # None on a node that claims nothing
+
+    def facts(self, lun: str) -> Facts:
+        unproven = self.private is not None and can_be_claimed(lun) and lun not in self.private
+        return Facts(self.seen_by.get(lun, frozenset()), unproven=unproven)
 
 
 class Look:
@@ -101,7 +115,7 @@ class Look:
 
     def _make_list(self, survey: Survey) -> None:
         node = self._node
-        self.survey, self.plan = survey, plan.Plan(survey, self._before, self._cluster.seen_by, self._cluster.new)
+        self.survey, self.plan = survey, plan.Plan(survey, self._before, self._cluster.facts, self._cluster.new)
         # The gate refuses every new map until Pacemaker runs, and Pacemaker's resources may need these volumes at once.
         early = ("yes",) * node.site.pacemaker
         self.listing = replace(self.plan.listing, whole=(*node.whole, *self.managed), early=early)

@@ -247,10 +247,12 @@ class Upkeep:
         else:
             services = await asyncio.to_thread(file.services, boot, anew=anew)
 
+        private = claims.private if (claims := self._devices.other_nodes.claims) else None
+
         def look(seen_by: Mapping[str, frozenset[str]], resources: Sequence[Managed] | None) -> Look:
             # The first list has only what udev has started before, so it takes no disk away while the store is down.
             is_first = not listing.parse(text_of(self._root / LIST)).unseen
-            cluster = Cluster(seen_by, frozenset() if is_first else new, managed)
+            cluster = Cluster(seen_by, frozenset() if is_first else new, managed, private)
             facts = notes.Facts(file.policies(survey.policy), services, node.site.pacemaker, self._or_stored(resources))
             made = Look(node, survey, boot, cluster, facts, file.read(), holds=holds)
             if not self._audit_only:

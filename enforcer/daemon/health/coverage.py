@@ -74,7 +74,7 @@ class Coverage:
 def _is_for_a_cluster(policy: Policy, known: Known) -> bool:
     if rule := policy.rule(known.guarding.rule):
         return known.guarding.guarded and rule.multi_attached is not False
-    # The default leases a LUN only once another node sees it.
+    # A LUN that this node has claimed is leased only once another node sees it.
     remote = bool(known.device.resources) and known.device.attached_by != "local" and not known.device.system
     return remote and policy.defaults.multi_attached is MultiAttached.LEASE
 

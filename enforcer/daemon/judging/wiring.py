@@ -35,6 +35,7 @@ from enforcer.workflow.requests.default_wait import DefaultWait
 from enforcer.workflow.requests.judge import Judge, PodStages
 from enforcer.workflow.requests.lease_mode import LeaseMode
 from enforcer.workflow.requests.lease_stage import LeaseStage
+from enforcer.workflow.requests.new_disks import Inherit, NewDisks
 from enforcer.workflow.requests.partition_stage import PartitionStage
 from enforcer.workflow.requests.path_stage import PathStage
 from enforcer.workflow.requests.pending import PendingRequests
@@ -68,6 +69,7 @@ def _make_judge(
     pools: PoolWatch,
     replicas: ReplicaFlags,
     outdated: OutdatedWatch | None = None,
+    inherit: Inherit | None,
 ) -> PoolJudge:
     """Join all stages. The unit tests of the workflow call this too, so that a new stage meets every old test."""
     settings, policy, recorder, disks = base.settings, base.policy, base.recorder, base.disks
@@ -87,6 +89,7 @@ def _make_judge(
         of_volumes,
         ReaderStage(leases, devices, disks, (of_volumes.use, agreement.reach), replicas),
         paths=PathStage(core.reservations, policy).admit,
+        new_disks=NewDisks(devices, policy, base.store_state, inherit).wait,
         cut_maps=CutMaps(base.run_dir).refuse,
         dead_maps=partial(refuse_dead_map, leases.gone),
         pods=pods,
@@ -119,6 +122,7 @@ async def wired(
     pods: PodStages,
     pools: PoolWatch | None = None,
     outdated: OutdatedWatch | None = None,
+    inherit: Inherit | None,
 ) -> AsyncIterator[Judging]:
     """Stop the work for callers that still wait at the end. ``look_soon(dev)``: a device has come or changed."""
     policy, recorder = base.policy, base.recorder
@@ -135,6 +139,7 @@ async def wired(
         pods=pods,
         pools=pools or PoolWatch(devices, leases, base.disks, policy, base.store_state),
         replicas=replicas,
+        inherit=inherit,
         outdated=outdated,
     )
     letting_go = LettingGo(devices, leases, volumes.wishes)

@@ -62,12 +62,13 @@ class Outlook:
     def _needs_store(self, request: Mapping[str, object], known: Known | None) -> bool:
         """True if the mount would be refused without a lease. Of an absent device, only the rules can tell."""
         if known is not None:
-            return known.guarding.guarded and not known.guarding.audit
+            return _is_enforced(known)
         if not text_of(request, "device"):
             return False
         rule = self._preparation.rule_for(*(text_of(request, key) for key in ("source", "target", "fstype")))
         rules = (rule,) if rule else self._policy.now.rules
         is_leased = not rule and self._policy.now.defaults.multi_attached is MultiAttached.LEASE
+        is_leased |= not rule and any(x.facts.pending and _is_enforced(x) for x in self._known().values())
         return is_leased or any(
             each.mode is RuleMode.ENFORCE and each.verdict is not RuleVerdict.REFUSE for each in rules
         )
@@ -77,3 +78,7 @@ class Outlook:
         intent = Intent(0, UseKind.WRITE_OPEN, caller, dev=known.device.dev, device=known.device)
         decision = decide(self._policy.now, intent, known.facts)
         return decision.reason if decision.action is PolicyVerdict.REFUSE and decision.rule else ""
+
+
+def _is_enforced(known: Known) -> bool:
+    return known.guarding.guarded and not known.guarding.audit

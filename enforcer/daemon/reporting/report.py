@@ -49,6 +49,11 @@ def lease(held: HeldLease) -> dict[str, object]:
     }
 
 
+def _is_unclaimed(known: Known) -> bool:
+    """Tell whether that changes what the default says. A disk whose round is still to come may yet be claimed."""
+    return bool(known.facts.claimed_by) or (known.facts.unproven and not (known.facts.pending or known.facts.seen_by))
+
+
 def device(known: Known, tables: Tables, leases: Leases) -> dict[str, object]:
     """One device of this node: what it is, and what the kernel's tables say of it."""
     it = known.device
@@ -70,6 +75,7 @@ def device(known: Known, tables: Tables, leases: Leases) -> dict[str, object]:
         "problem": it.problem,
         "seen_by": sorted(known.facts.seen_by),
         **({"only_fenced": True} if isinstance(known.facts.seen_by, FencedNodes) else {}),
+        **({"claimed_by": sorted(known.facts.claimed_by)} if _is_unclaimed(known) else {}),
         "audit": known.guarding.audit,
         "in_use": it.in_use,
         "named_by": it.named_by,

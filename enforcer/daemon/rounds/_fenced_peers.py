@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enforcer.cluster.store import LeaseStore
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS
+from enforcer.model.disk_claims import Claim
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import HeldLease, NodeRecord
 from enforcer.model.resource import ResourceId
@@ -77,9 +78,12 @@ class FencedPeers:
         await self._devices.classifier.judge_again({dev for lun in changed for dev in numbers(lun)})
 
     def _seen_without_rule(self) -> Seen:
-        if self._policy.now.defaults.multi_attached in (MultiAttached.LEASE, MultiAttached.PERMIT):
-            return {}
+        default, claims = self._policy.now.defaults.multi_attached, self._devices.other_nodes.claims
         catalogue, seen = self._devices.catalogue, self._devices.seen()
+        if default is MultiAttached.LEASE and claims and claims.others:  # only a claim refuses
+            seen = {lun: seen[lun] for lun in claims.others.keys() & seen.keys()}
+        elif default in (MultiAttached.LEASE, MultiAttached.PERMIT):
+            return {}
         if self._judged != (now := (catalogue.changes, catalogue.judgements)):
             shared = (x for x in catalogue.known.values() if x.facts.seen_by)
             by_default = (x.device for x in shared if left_to_multi_attached(self._policy.now, x.device, x.facts))
@@ -92,7 +96,7 @@ async def guarded_and_fenced(store: LeaseStore, records: Callable[[], Sequence[N
     """Select LUNs in a store whose rounds tell of all nodes. Raises StoreUnavailable.
 
     Outside Kubernetes, a fenced node is usually switched on again, and mounts its disks before it reaches the store.
-    So it must have guarded the LUN: then its next boot remembers that, and does not use the LUN unasked.
+    So it must have guarded the LUN, or claimed it only for that boot: then its next boot does not use it unasked.
     """
     all_records = records()
     live = {each.holder.node for each in all_records if each.live}
@@ -106,6 +110,8 @@ async def guarded_and_fenced(store: LeaseStore, records: Callable[[], Sequence[N
         peer = peers.get(node)
         if peer is None or peer.state is None or peer.damaged:
             return False
-        return lun in peer.state.guards and not peer.may_write_unasked([ResourceId(lun)])
+        if lun in peer.state.guards and not peer.may_write_unasked([ResourceId(lun)]):
+            return True
+        return peer.claims.get(lun) is Claim.OF_BOOT and not peer.may_write_unasked(())
 
     return {lun: nodes for lun, nodes in silent.items() if all(has_guarded(node, lun) for node in nodes)}

@@ -21,7 +21,7 @@ from enforcer.daemon.rounds._mark_names import MarkNames
 from enforcer.daemon.rounds._own_uses import OwnUses
 from enforcer.daemon.rounds.former_names import FormerNames
 from enforcer.linux import atomic_file
-from enforcer.model.disk_facts import HOME, STATE, USE, Published, UnleasedUse, read, uses_in
+from enforcer.model.disk_facts import CLAIMS, HOME, STATE, USE, Published, UnleasedUse, read, uses_in
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import TAKEN_OVER, HeldLease, NodeRecord
 from enforcer.model.resource import LOOK_LOCAL, ResourceId
@@ -34,6 +34,18 @@ from enforcer.workflow.leasing.kept_leases import KeptLeases
 log = logging.getLogger(__name__)
 _WITHDRAW_S = 2.0
 _WRITE_S = 0.5  # then the round goes on beside the write
+
+
+class Claims(Protocol):
+    """The part that claims the disks which only this node has."""
+
+    def listed(self, mine: Published) -> Published: ...
+
+    def added_to(self, mine: Published) -> Published: ...
+
+    def has_published(self, mine: Published) -> None: ...
+
+    async def settle(self, look: Telling, own: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None: ...
 
 
 class Reports(Protocol):
@@ -51,7 +63,7 @@ class _Sorted:
     nodes: tuple[NodeRecord, ...] = ()
     mine: Sequence[NodeRecord] = ()
     others: Sequence[NodeRecord] = ()
-    stateless: Sequence[NodeRecord] = ()  # the others without their states, uses and homes, which change no guard
+    stateless: Sequence[NodeRecord] = ()  # the others without what does not concern the names of disks
     all_live: bool = True
 
     def after(self, nodes: tuple[NodeRecord, ...], here: str) -> _Sorted:
@@ -71,7 +83,7 @@ class _Sorted:
 
 
 def _without_state(entries: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple([entry for entry in entries if not entry.startswith((STATE, USE, HOME))])
+    return tuple([entry for entry in entries if not entry.startswith((STATE, USE, HOME, CLAIMS))])
 
 
 class Neighbours:
@@ -95,6 +107,7 @@ class Neighbours:
         own_uses: OwnUses | None = None,
         peer_uses: PeerUses | None = None,
         homes: Callable[[], frozenset[str]] = frozenset,
+        claimant: Claims | None = None,
     ) -> None:
         """``here``: this node's name. ``session()``: its session now, None for a store without sessions.
 
@@ -116,6 +129,7 @@ class Neighbours:
         self._own_uses = None if devices.alone else own_uses
         self._peer_uses = peer_uses
         self._homes = homes
+        self._claimant = claimant
         self._absences = store if isinstance(store, TellsAbsences) else None
         self._sorted = _Sorted()
         self._told_uses = frozenset[UnleasedUse]()
@@ -128,6 +142,7 @@ class Neighbours:
     async def publish(self, *, same_round: bool = False) -> bool:
         """Tell the others what this node sees. False if they know it. Raises StoreUnavailable, LeaseLost."""
         mine, digest = await self._devices.publication.now(), self._policy.now.digest
+        mine = self._claimant.listed(mine) if self._claimant else mine
         state = await self._report.state(mine) if self._report else ""
         if self._mark_names is not None:
             mine = await self._mark_names.added_to(mine)
@@ -137,6 +152,7 @@ class Neighbours:
             mine = replace(mine, initiators=self._initiators(), reserves=True)
         if homes := self._homes():
             mine = replace(mine, homes=homes)
+        mine = self._claimant.added_to(mine) if self._claimant else mine
         old, kept = self.old_maps(), self._kept.to_publish() if self._kept else {}
         wanted = (mine, old, kept, state, digest, self._session())  # the record hangs on the session
         if wanted == self._published:
@@ -146,6 +162,8 @@ class Neighbours:
         await self._store.publish(told.entries(), digest)
         self._published = wanted
         self._told_uses = told.uses
+        if self._claimant:
+            self._claimant.has_published(mine)
         return True
 
     async def withdraw_uses(self) -> None:
@@ -160,7 +178,13 @@ class Neighbours:
         self._published = None
 
     async def learn(self, now: Telling) -> bool:
-        """What the others see. True if that has changed. Raises StoreUnavailable."""
+        """What the others see and claim. True if what they see has changed. Raises StoreUnavailable."""
+        changed = await self._learn_seen(now)
+        if self._claimant:
+            await self._claimant.settle(now, self._sorted.mine, self._sorted.others)
+        return changed
+
+    async def _learn_seen(self, now: Telling) -> bool:
         mine = await self._devices.publication.now()
         nodes = await now.nodes()
         if self._peer_uses is not None:

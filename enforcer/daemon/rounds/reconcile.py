@@ -64,7 +64,7 @@ class Reconciler:
     async def run(self) -> None:
         """For ever."""
         while True:
-            await self._pause(EVERY_S)
+            await self._state.between_rounds(self._pause(EVERY_S))
             await self.once()
 
     async def once(self) -> None:

@@ -9,6 +9,7 @@ from functools import partial
 
 from enforcer.cluster.store import TellsNearby
 from enforcer.daemon.backends import make_board
+from enforcer.daemon.claims.claimant import Claimant
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
 from enforcer.daemon.leasing._disk_leases import DiskLeases
@@ -54,6 +55,7 @@ def wire(
     peer_uses: PeerUses | None = None,
     disk_leases: DiskLeases | None = None,
     homes: Callable[[], frozenset[str]] = frozenset,
+    claimant: Claimant | None = None,
 ) -> Rounds:
     me, store, notice = base.me, base.store, base.recorder.notice
     devices, leases = core.devices, core.leases
@@ -89,6 +91,7 @@ def wire(
         own_uses=own_uses,
         peer_uses=peer_uses,
         homes=homes,
+        claimant=claimant,
     )
     nodes = NodeVerbs(me, store, notice)
     running = partial(running_pools, PoolReadings(base.disks, devices, base.policy), base.disks)
@@ -129,7 +132,7 @@ def wire(
             nodes.status,
             own_uses.status,
         ),
-        on_look=(partial(own_uses.inherit, me.boot_id),),
+        on_look=(partial(own_uses.inherit, me.boot_id), *([claimant.choose] if claimant else [])),
         on_kernel_event=attribute.on_kernel_event,
         loops=(*attribute.loops, *absent.loops),
         on_stop=(neighbours.withdraw_uses, *attribute.on_stop),

@@ -3,10 +3,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
 
 from enforcer.model import disk_facts, node_state
+from enforcer.model.disk_claims import Claim
 from enforcer.model.lease import HeldLease, NodeRecord
 from enforcer.model.node_state import Gate, Guard, NodeState
 from enforcer.model.resource import ResourceId
@@ -23,6 +24,7 @@ class Peer:
     state: NodeState | None  # of that boot
     unleased: frozenset[str] | None  # see ``Published.unleased``
     damaged: bool = False  # a record of it cannot be read, so it may have said anything
+    claims: Mapping[str, Claim] = field(default_factory=dict)
 
     def may_write_unasked(self, disk: Collection[ResourceId]) -> bool:
         """True if it has said that it is detached, only records, or leaves a part of the disk unguarded."""
@@ -73,6 +75,5 @@ def _peer(records: list[NodeRecord]) -> Peer:
     names = frozenset({holder.node, told.host, told.system_id} - {""})
     is_present = state is not None and state.boot_id == holder.boot_id
     damaged = any(each.damaged for each in records)
-    return Peer(
-        holder.node, holder.boot_id, records[0].live, names, state if is_present else None, told.unleased, damaged
-    )
+    state = state if is_present else None
+    return Peer(holder.node, holder.boot_id, records[0].live, names, state, told.unleased, damaged, told.claims or {})

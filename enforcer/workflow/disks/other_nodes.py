@@ -6,10 +6,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from enforcer.model._fenced_nodes import FencedNodes
+from enforcer.model.disk_claims import Claim, Claims
 from enforcer.model.resource import Device
 from enforcer.policy.engine import Facts
 from enforcer.storage.names import is_node_only
-from enforcer.workflow.disks.other_names import OtherNames
+from enforcer.workflow.disks.other_names import DRBD, OtherNames
+
+
+def can_be_claimed(lun: str) -> bool:
+    """Tell whether a name is that of a disk which other nodes may have. A volume of DRBD follows its disk."""
+    return not (is_node_only(lun) or lun.startswith(DRBD))
 
 
 class OtherNodes:
@@ -21,6 +27,7 @@ class OtherNodes:
         self._fenced: Mapping[str, frozenset[str]] = {}
         self.names = OtherNames()
         self.alone = alone
+        self.claims: Claims | None = None  # None where no disk needs a claim, as on a node that is alone
 
     def learn(self, seen: Mapping[str, frozenset[str]], names: OtherNames) -> None:
         """Replace what is known. The caller judges the devices again."""
@@ -48,7 +55,15 @@ class OtherNodes:
 
     def facts(self, device: Device, unresolved: str) -> Facts:
         """What the policy has to know of a device. ``unresolved``: why part of its use cannot be told."""
-        return Facts(self.seen_by(device), unresolved, alone=self.alone)
+        seen_by, claims = self.seen_by(device), self.claims
+        own = [r for r in device.resources if r not in device.former] or device.resources
+        luns = [r.lun for r in own if r.lun not in claims.private and can_be_claimed(r.lun)] if claims else []
+        if claims is None or not luns:
+            return Facts(seen_by, unresolved, alone=self.alone)
+        over = Claim.OF_BOOT if isinstance(seen_by, FencedNodes) else None
+        claimed_by = (node for lun in luns for node, kind in claims.others.get(lun, {}).items() if kind is not over)
+        pending = not claims.settled.issuperset(luns)
+        return Facts(seen_by, unresolved, self.alone, True, pending, frozenset(claimed_by))
 
 
 def note_fenced(nodes: OtherNodes, fenced: Mapping[str, frozenset[str]]) -> None:

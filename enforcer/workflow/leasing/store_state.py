@@ -3,7 +3,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import asyncio
+import contextlib
+from collections.abc import Awaitable
+from dataclasses import dataclass, field
 
 
 @dataclass(slots=True)
@@ -14,3 +17,20 @@ class StoreState:
     adopted: bool = False  # the leases that this boot held before the daemon started are known
     stopped: bool = False  # it answers, but went back in time
     no_session: bool = False  # it answers, but this node has no live session
+    _is_wanted: bool = False
+    _pause: asyncio.Timeout | None = field(default=None, init=False)
+
+    def hurry(self) -> None:
+        """Have the next look begin at once."""
+        self._is_wanted = True
+        if self._pause is not None and not self._pause.expired():
+            self._pause.reschedule(0)
+
+    async def between_rounds(self, pause: Awaitable[None]) -> None:
+        """Await the pause, unless somebody is in a hurry."""
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(0 if self._is_wanted else None) as self._pause:
+                    await pause
+        finally:
+            self._is_wanted, self._pause = False, None

@@ -67,6 +67,7 @@ class Judge:
         volumes: VolumeStages,
         readers: ReaderStage | None = None,
         *,
+        new_disks: Stage,
         paths: Stage = _go_on,
         cut_maps: Stage = _go_on,
         pods: PodStages | None = None,
@@ -112,6 +113,8 @@ class Judge:
                 (pods.recognise, "its pod and claim in Kubernetes"),
             ),
             "policy": (
+                # Is it a disk without a rule, of which nobody knows yet whether it is private?
+                (new_disks, "the other nodes' word on {}, which is new"),
                 # What does the policy say?
                 (policy.decide, "the policy"),
                 # Would it use a stack that has missed another node's writes? A grant is checked again

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
+from shlex import quote
 
 from enforcer.kernel import abi
 from enforcer.model.intent import Intent, Judged, Source, Verdict
@@ -47,6 +48,13 @@ def _is_path_probe(request: Request) -> bool:
     return probes and request.caller.exe.endswith("/multipath")
 
 
+def _end_of_claim(facts: Facts) -> str:
+    if not facts.claimed_by:
+        return ""
+    node = min(facts.claimed_by)
+    return f"start {node} and its enforcerd; or, if it has left this disk for good: enforcer node retire {quote(node)}"
+
+
 def _can_be_leased(device: Device, facts: Facts) -> bool:
     return bool(device.resources) and not (device.problem or device.unidentified or facts.unresolved)
 
@@ -82,6 +90,7 @@ class PolicyStage:
         if decision.action is PolicyVerdict.REFUSE:
             device = request.found.device if decision.multi_attached else None
             why, remedy = (device and self._devices.others.objection(device)) or ("", "")
+            remedy = remedy or (_end_of_claim(self._devices.facts(device, "")) if device and by_default else "")
             return request.refuse(decision.source, "; ".join(filter(None, (decision.reason, why))), remedy)
         if decision.action is PolicyVerdict.LEASE:
             return GO_ON

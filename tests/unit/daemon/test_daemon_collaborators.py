@@ -36,6 +36,7 @@ _STORES = {  # the lines below [store]; nothing connects to these places
 _PLAIN = ("bool", "int", "float", "str", "Eviction")
 _ONLY_WITH = {  # collaborators that the other stores do not need
     "LeaseClient.multi_attached": {StoreKind.SQLITE},
+    "Neighbours.claimant": {*StoreKind} - {StoreKind.SQLITE},
     "Neighbours.initiators": {StoreKind.ETCD, StoreKind.SANLOCK},
     "PodStages.join": {StoreKind.KUBERNETES},
     "PodStages.load": {StoreKind.KUBERNETES},

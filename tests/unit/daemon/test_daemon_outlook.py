@@ -13,7 +13,7 @@ from enforcer.cluster.view import NoCluster, Opinion, Stance
 from enforcer.daemon.preparing.outlook import Outlook
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.policy import parse
-from enforcer.policy.engine import Facts, Guarding
+from enforcer.policy.engine import NO_FACTS, Facts, Guarding
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.leasing.store_state import StoreState
@@ -34,10 +34,10 @@ def rule(name: str, mode: str, device: str = "wwn-*", more: str = 'on = ["mount"
     return f'[[rule]]\nid = "{name}"\nmode = "{mode}"\nmatch = {{ device = ["{device}"] }}\n{more}\n'
 
 
-def ask(place: Path, rules: str, store: StoreState, guarding: Guarding | None, device: str = "/dev/null", **more):
+def ask(place, rules, store, guarding, device="/dev/null", facts=NO_FACTS, **more):
     (place / "10-site.toml").write_text(rules)
     policy = CurrentPolicy(parse.load([str(place)]))
-    known = {NULL: Known(DISK, guarding, Facts())} if guarding else {}
+    known = {NULL: Known(DISK, guarding, facts)} if guarding else {}
     outlook = Outlook(policy, Preparation(policy, None, None, None), store, Silent(), lambda: known)
     request = {"source": device, "device": device, "target": "/srv/db", "pid": os.getpid(), **more}
     return asyncio.run(outlook.answer(request))
@@ -63,6 +63,12 @@ def test_an_absent_device_waits_by_the_rule_that_brings_it_or_else_by_any(tmp_pa
     brings = rule("db", mode, "vg:db", 'on = ["mount"]\nprepare = [{ lvm = "activate" }]')
     assert bool(ask(tmp_path, brings + rule("san", "enforce"), AWAY, None, "/dev/db/data")["waits_for"]) == waits
     assert bool(ask(tmp_path, rule("san", mode), AWAY, None, "/dev/db/data")["waits_for"]) == waits
+
+
+@pytest.mark.parametrize("pending", [True, False])
+def test_an_absent_device_waits_without_a_rule_while_a_disk_awaits_its_claim(tmp_path: Path, pending: bool) -> None:
+    facts = Facts(unproven=True, pending=pending)
+    assert bool(ask(tmp_path, "", AWAY, GUARDED, "/dev/pacemaker", facts)["waits_for"]) == pending
 
 
 def test_a_source_that_is_no_device_never_waits(tmp_path: Path) -> None:

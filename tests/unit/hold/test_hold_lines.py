@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import subprocess
 from pathlib import Path
@@ -262,6 +263,41 @@ def test_a_new_disk_is_held_until_the_store_has_told_that_no_other_node_sees_it(
         assert node.verdicts("sda") == "hold" and uevent.read_text() == ""
     node.start().findings()
     assert (node.verdicts("sda"), uevent.read_text()) == (("hold", "") if is_shared else ("free", "add"))
+
+
+def by_default(node, default):
+    (node.lab.where / "policy.d/90-default.toml").unlink()
+    return node.policy(f'[defaults]\nmulti_attached = "{default}"\n')
+
+
+def claims(node):
+    return json.loads((node.lab.where / "state/claims.json").read_text())
+
+
+def test_a_stack_that_the_default_leases_stays_held_and_its_line_waits_while_the_store_is_away(node, monkeypatch):
+    node.mirror(node.disk("sda")), node.link(node.disk("sdb"), B[5:])
+    by_default(node, "lease").has({"etc/fstab": "LABEL=b /b xfs noauto\n"}).findings()
+    before = node.listing()
+    with store_down(monkeypatch):
+        node.start().findings()
+    assert node.verdicts("sda") == "hold" and node.listing() == before and note.read(node.root).disks == {B: LEASED}
+
+
+def test_a_disk_whose_claim_has_ended_returns_as_a_new_one(node):
+    node.mirror(node.disk("sda", wire="host0")), node.disk("sdb", wire="host0")
+    by_default(node, "refuse").findings()
+    assert node.verdicts("sda") == "free"
+    node.remove("sda")
+    node.start().findings()
+    node.mirror(node.disk("sda", wire="host0"))
+    assert node.event("sda")["NEW"] == "1"
+
+
+@pytest.mark.parametrize(("default", "of_boot"), [("refuse", [wwn("sda")]), ("lease", [])])
+def test_a_disk_that_pacemaker_moves_gets_no_lasting_claim(node, monkeypatch, default, of_boot):
+    node.group(node.disk("sda", wire="host0")), node.disk("sdb", wire="host0")
+    beside_pacemaker(by_default(node, default), monkeypatch, (Managed("r", (), ("vg",)),)).findings()
+    assert (claims(node)["lasting"], claims(node)["of_boot"]) == ([wwn("sdb")], of_boot)
 
 
 def test_a_local_array_starts_without_the_store_also_on_a_disk_that_has_replaced_its_own(node, monkeypatch):

@@ -153,7 +153,7 @@ def test_a_rule_for_a_group_holds_its_disk_also_while_no_volume_runs_and_no_othe
     node.remove("sda")
     node.start().findings()
     assert node.verdicts(node.disk("sda")) == "hold" and "NEW" not in node.event("sda")
-    node.policy().findings()
+    node.policy().start().findings()  # a round proves it private again
     assert node.verdicts("sda") == "free"
 
 

@@ -30,6 +30,7 @@ from enforcer.workflow.disks._replica_flags import ReplicaFlags
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.leasing.fencing import Fences
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
+from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.pools.watch import PoolWatch
 from enforcer.workflow.requests.answer_in_time import AnswerInTime
 from enforcer.workflow.requests.consent import Consent
@@ -131,6 +132,7 @@ class Court:
             me=node.client.me,
             policy=node.current,
             store=node.store,
+            store_state=StoreState(),
             recorder=SimpleNamespace(verdict=lambda intent, verdict, *_: self.recorded.append((intent, verdict))),
             disks=node.disks,
             reserved=ReservedLuns((), node.sysfs, node.client.me.boot_id),
@@ -154,6 +156,7 @@ class Court:
             pods=self.pods,
             pools=self.watch,
             replicas=self.replicas,
+            inherit=None,
         )
 
     def rules(self, *rules: Rule, **defaults: Any) -> None:

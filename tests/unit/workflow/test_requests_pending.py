@@ -56,7 +56,8 @@ class Kernel:
         )
         stage.await_path = None
         nothing = Preparation(policy, stage, self.find, stage)
-        judge = AnswerInTime(Judge(stage, stage, stage, stage, stage, VolumeStages()), nothing, policy, devices, "etcd")
+        stages = Judge(stage, stage, stage, stage, stage, VolumeStages(), new_disks=stage)
+        judge = AnswerInTime(stages, nothing, policy, devices, "etcd")
         tables: Any = SimpleNamespace(asks=self.table)
         leases: Any = SimpleNamespace(permit_over=self.over.append)
         recorder: Any = SimpleNamespace(noticed=self.began_to_read.append, verdict=self.record)

@@ -1,0 +1,213 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Claims the disks that only this node has, in the rounds. Four orders keep two nodes from using one disk:
+
+- A claim holds only if a look after its publication shows no other node that lists the disk or has a lease on it.
+- A node leases a disk without a rule only if a look after it has listed the disk shows no claim. No later one can hold.
+- A claim stays published until the disk is guarded, the file has lost it, and each use that began under it has a lease.
+- The file has a claim as a lasting one only while the store has it so.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+
+from enforcer.cluster.store import Telling
+from enforcer.daemon.claims import peers
+from enforcer.daemon.claims.own_luns import OwnLuns
+from enforcer.daemon.claims.signs import Signs
+from enforcer.daemon.claims.stored import ClaimFile, Sets, Stored
+from enforcer.model.clock import boot_ns
+from enforcer.model.deadlines import SECOND_NS
+from enforcer.model.disk_claims import Claim, Claims
+from enforcer.model.disk_facts import ANY_LUN, Published
+from enforcer.model.lease import TAKEN_OVER, NodeRecord
+from enforcer.policy.rules import MultiAttached
+from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.other_nodes import can_be_claimed
+
+_BOOT_NS = 600 * SECOND_NS  # by then a node has the disks that it had before its boot
+
+
+class Claimant:
+    """A round calls :meth:`choose`, publishes what :meth:`added_to` returns, looks again, and calls :meth:`settle`."""
+
+    def __init__(
+        self, here: str, devices: Devices, policy: CurrentPolicy, signs: Signs, file: ClaimFile, *, has_pods: bool
+    ) -> None:
+        """``has_pods``: any disk that the boot does not use may be a pod's, and must be free after a fencing."""
+        self._here, self._devices, self._policy = here, devices, policy
+        self._signs, self._file, self._has_pods = signs, file, has_pods
+        self._luns = OwnLuns(devices)
+        self._now = Stored()
+        self._is_upgrade = False  # 0.6.0 ran last, and the store has not answered since
+        self._awaited = frozenset[str]()  # claimed before the start, and not seen since
+        self._wanted = frozenset[str]()
+        self._lasting = frozenset[str]()  # of those, the ones that are to outlast a fencing
+        self._movers = frozenset[str]()  # no other node lists them, and they are not claimed all the same
+        self._ending = frozenset[str]()  # published, and no longer private
+        self._ended_before = frozenset[str]()  # of those, the ones that an earlier round has guarded
+        self._told = Published(frozenset())
+        self._cleared = frozenset[str]()  # listed here ever since a look that showed no claim of another node
+        self._settled_for: object = None
+        self._listed_for: object = None
+
+    async def recall(self, *, after_0_6: bool) -> None:
+        """Take up the claims from before. Without a file, a node of 0.6.0 has those of all its unguarded disks."""
+        stored = await self._file.read()
+        self._is_upgrade, stored = stored is None and after_0_6, stored or Stored()
+        await self._luns.look()
+        seen, self._awaited = self._luns.seen, stored.private.union(stored.contents)
+        self._now = stored.without(seen)
+        self._wanted, self._lasting = self._now.private, self._now.lasting
+        had = (await self._devices.publication.now()).luns if self._is_upgrade else ()
+        await self._take({*self._luns.of_system, *filter(can_be_claimed, had)}.difference(seen))
+
+    async def inherit(self, lun: str) -> None:
+        """Claim a new disk without the store, if this node had it before under a claim. The boot cannot wait."""
+        if not can_be_claimed(lun) or lun in self._devices.seen():
+            return
+        if self._is_upgrade and boot_ns() < _BOOT_NS:
+            await self._take({lun})
+        elif lun not in self._now.listed and (old := await self._replaced_by(lun)):
+            contents = {lun if each == old else each: words for each, words in self._now.contents.items()}
+            self._now = self._now._replace(contents=contents)
+            await self._take({lun})
+
+    async def _replaced_by(self, lun: str) -> str:
+        """Name the claimed disk whose place a local one has taken, as after a restore or in a clone."""
+        absent = self._awaited.intersection(self._now.contents) - (await self._devices.publication.now()).luns
+        words = await self._signs.content_of(lun) if absent else ()
+        return min((x for x in absent if not self._now.contents[x].isdisjoint(words)), default="")
+
+    async def _take(self, luns: Iterable[str]) -> None:
+        """Make LUNs private without a round."""
+        now, new = self._now, frozenset(luns)
+        upgraded = now.upgraded | new if self._is_upgrade else now.upgraded
+        self._now = now._replace(lasting=now.lasting | new, of_boot=now.of_boot - new, upgraded=upgraded)
+        self._wanted, self._lasting = self._wanted | new, self._lasting | new
+        await self._tell_devices(replace(self._devices.other_nodes.claims or Claims(), private=self._now.private))
+        if not (self._is_upgrade or self._file.is_foreign):  # the next start must know that; a clone may be renamed yet
+            await self._file.write_soon(self._now)
+
+    async def choose(self, look: Telling) -> None:
+        """Choose the claims to publish. Raises StoreUnavailable."""
+        luns, private = self._luns, self._now.private
+        listed = (await self._devices.publication.now()).luns
+        await luns.look()
+        free = {*filter(can_be_claimed, listed - luns.seen.keys())} - luns.of_system
+        if new := free - private - self._movers:  # a claim in vain would refuse the others for a round
+            others = (each for each in await look.nodes() if each.holder.node != self._here)
+            free -= {lun for record in others for lun in new.intersection(record.luns)}
+        if free or self._now.contents:
+            await self._signs.look()
+        signs, self._awaited = self._signs.found, self._awaited - listed
+        # A line whose disk has fallen off, or whose volume is not active, still needs that disk at the next boot.
+        missed = {lun for lun, words in self._now.contents.items() if words & signs.missing}
+        absent, booted = self._now.lasting - listed - luns.of_system, signs.booted | missed
+        stay = self._staying(absent) | (absent & missed)
+        default = self._policy.now.defaults.multi_attached
+        if default is not MultiAttached.LEASE:
+            self._now = self._now._replace(upgraded=frozenset())
+        moving = ((free & self._now.listed.keys()) - private) | (signs.remote - booted - self._now.upgraded)
+        self._movers = frozenset(free & (moving | signs.managed) if default is MultiAttached.LEASE else ())
+        self._wanted = (stay | free | luns.of_system) - self._movers
+        guarded_next = signs.managed if default is MultiAttached.REFUSE else frozenset()  # if the claim has ended
+        may_move = free - signs.stacked if self._has_pods else guarded_next
+        self._lasting = self._wanted - ((may_move - booted) | luns.enforced) | luns.of_system
+        self._ended_before = self._ending
+        if left := private - listed - self._wanted:  # another node may wait for them, so this round withdraws them
+            self._now = self._now.without(left)
+            await self._tell_devices(replace(self._devices.other_nodes.claims or Claims(), private=self._now.private))
+            await self._file.write_soon(self._now)
+
+    def _staying(self, absent: frozenset[str]) -> frozenset[str]:
+        """Select the absent LUNs that a boot has yet to bring, or from which a shutdown has logged out."""
+        if not (absent and self._signs.is_between_boots()):
+            return frozenset()
+        signs = self._signs.found
+        return absent & (self._awaited | signs.booted | signs.remote.difference(self._now.listed))
+
+    def listed(self, mine: Published) -> Published:
+        """Add the claimed LUNs that are absent. A node that gets one of them finds this one only by its list."""
+        absent = (self._now.private | self._file.may_have.private) - self._luns.of_system - mine.luns
+        return replace(mine, luns=mine.luns | absent) if absent else mine
+
+    def added_to(self, mine: Published) -> Published:
+        """Add the claims. ``mine`` must have the LUNs that are used without a lease."""
+        unleased, on_disk = mine.unleased or frozenset(), self._file.may_have
+        if ANY_LUN not in unleased:
+            self._ending -= self._ended_before - unleased
+        claimed = (self._wanted | self._ending | self._now.private | on_disk.private) & mine.luns
+        lasting = self._lasting | self._now.lasting | on_disk.lasting
+        return replace(mine, claims={lun: Claim.LASTING if lun in lasting else Claim.OF_BOOT for lun in claimed})
+
+    def has_published(self, mine: Published) -> None:
+        self._told = mine
+        self._cleared &= mine.luns
+
+    async def settle(self, look: Telling, own: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None:
+        """Decide by a look after the publication, whose lists the devices have learnt. Raises StoreUnavailable."""
+        await self._luns.look()
+        told, seen, before = self._told, self._luns.seen, self._now.private
+        state = (told, self._wanted, self._lasting, self._movers, self._signs.found, before, seen, own, others)
+        if state != self._settled_for:
+            read_back = told.luns.intersection(lun for record in own for lun in record.luns)
+            wanted, claims = self._wanted.difference(seen), told.claims or {}
+            new = (wanted & read_back).intersection(claims) - before
+            leased = new & await self._leased_by_others(look) if new else frozenset()
+            settled = read_back & (seen.keys() | self._movers | leased)
+            claimed = await self._claims_of(others, settled - self._cleared)
+            listed = await self._ever_listed(others)
+            inherited = self._now.private - before  # while this has waited
+            private = (wanted & (before | self._luns.of_system)) | (new - leased) | inherited
+            known = self._now.lasting | {lun for lun, kind in claims.items() if kind is Claim.LASTING}
+            lasting = private & self._lasting & known
+            self._ending |= before - private
+            self._cleared |= settled.difference(claimed)
+            self._now = Stored(
+                lasting, private - lasting, self._contents(lasting), listed, self._now.upgraded & private
+            )
+            await self._tell_devices(Claims(private, settled, claimed))
+            self._settled_for, self._is_upgrade = None if leased else state, False
+        await self._file.write_soon(self._now)
+
+    async def _leased_by_others(self, look: Telling) -> set[str]:
+        leases = (each for each in await look.leases() if each.liveness not in TAKEN_OVER)
+        return {each.lease.resource.lun for each in leases if each.lease.holder.node != self._here}
+
+    async def _claims_of(self, others: Sequence[NodeRecord], luns: frozenset[str]) -> dict[str, Mapping[str, Claim]]:
+        nodes = {node for lun in luns for node in self._luns.seen.get(lun, ())}
+        if not (records := [each for each in others if each.holder.node in nodes]):
+            return {}
+        names = {name: lun for lun in luns for name in (lun, *self._luns.other_names.get(lun, ()))}
+        unsaid = Claim.OF_BOOT if self._has_pods else Claim.LASTING
+        return {**await asyncio.to_thread(peers.claims_on, names, records, unsaid)}
+
+    async def _ever_listed(self, others: Sequence[NodeRecord]) -> Sets:
+        """Kubernetes tells only of neighbours, so there nothing is kept."""
+        made_of = (self._luns.seen, {each.holder.node for each in others}, self._told.luns)
+        if self._has_pods or made_of == self._listed_for:
+            return self._now.listed
+        listed = await asyncio.to_thread(peers.ever_listed, self._now.listed, *made_of)
+        self._listed_for = made_of
+        return listed
+
+    def _contents(self, luns: frozenset[str]) -> Sets:
+        """Keep the old words during a shutdown, which takes disks away, and while a line misses its device."""
+        signs, old, none = self._signs.found, self._now.contents, frozenset[str]()
+        keeps = self._signs.is_between_boots()
+        kept = {lun: words for lun, words in old.items() if keeps or words & signs.missing}
+        return {x: signs.uuids.get(x, none) | signs.lines.get(x, none) | kept.get(x, none) for x in luns}
+
+    async def _tell_devices(self, claims: Claims) -> None:
+        devices = self._devices
+        before, devices.other_nodes.claims = devices.other_nodes.claims, claims
+        if before is None:
+            await devices.judge_again([dev for dev, x in devices.known.items() if not x.device.system])
+        else:
+            await devices.judge_again(
+                {x: None for lun in claims.differences(before) for x in devices.catalogue.numbers_on(lun)}
+            )

@@ -1,0 +1,122 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Tells the disks that stay with this node from those that may move to another one. No bus proves that a disk stays."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import os
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import NamedTuple
+
+from enforcer._hold import members, udev
+from enforcer._next_boot.check import Finder, read_boot
+from enforcer.daemon.claims.stored import NO_SETS, Sets
+from enforcer.model.resource import Device
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.workflow.disks.devices import Devices
+
+_NETWORKS = frozenset({"iscsi", "fc", "nvme-fabrics", "rbd"})
+_MEMBERS = ("_member", "bcache")  # blkid's types of the members of LVM, md, ZFS and bcache
+_ZFS = "zfs_member"  # no device lies above it
+_UUIDS = ("ID_FS_UUID_ENC", "ID_PART_TABLE_UUID")
+_TABLES = ("etc/fstab", "etc/crypttab")
+_AGAIN_S = 63.0  # units and Pacemaker's stored resources change without a word
+
+
+class Found(NamedTuple):
+    """The LUNs that have each sign."""
+
+    remote: frozenset[str] = frozenset()
+    booted: frozenset[str] = frozenset()  # a line or unit of the boot uses them
+    stacked: frozenset[str] = frozenset()  # local members of a stack that runs here, even without a line
+    managed: frozenset[str] = frozenset()  # a resource of Pacemaker names them, and the boot uses no other part
+    uuids: Sets = NO_SETS
+    lines: Sets = NO_SETS  # the device paths of the boot's lines that lead to each LUN
+    missing: frozenset[str] = frozenset()  # and those that lead to no device
+
+
+class Signs:
+    """``managed()`` lists the devices that Pacemaker's resources name. ``cib()`` changes when those may have."""
+
+    def __init__(
+        self,
+        devices: Devices,
+        disks: DiskAccess,
+        managed: Callable[[], Awaitable[Sequence[Device]]],
+        cib: Callable[[], object],
+    ) -> None:
+        self._devices, self._disks, self._root, self._managed, self._cib = devices, disks, disks.root, managed, cib
+        self._made_of: tuple[object, ...] = ()
+        self._again_s = -math.inf
+        self.found = Found()
+
+    async def look(self) -> None:
+        """Bring ``found`` up to date, unless nothing has changed for a while."""
+        now_s = asyncio.get_running_loop().time()
+        made_of = (self._devices.changes, self._cib(), await asyncio.to_thread(self._edits))
+        if made_of == self._made_of and now_s < self._again_s:
+            return
+        managed = [each for each in await self._managed() if not each.backing]  # each node has its own replica
+        found = await asyncio.to_thread(self._read, [each.own for each in self._devices.known.values()], managed)
+        if self.is_between_boots():  # a shutdown stops the stacks, and then takes the disks away
+            old = self.found
+            remote, booted, stacked = old.remote | found.remote, old.booted | found.booted, old.stacked | found.stacked
+            found = found._replace(remote=remote, booted=booted, stacked=stacked, managed=old.managed | found.managed)
+        self.found, self._made_of, self._again_s = found, made_of, now_s + _AGAIN_S
+
+    async def content_of(self, lun: str) -> frozenset[str]:
+        """Return the UUIDs on a local disk, or the paths of its lines if it is blank.
+
+        A line proves nothing of a disk with data: a shared one in use may have got the name of a missing one.
+        """
+        devices = self._devices.on_lun(lun)
+
+        def read() -> frozenset[str]:
+            if lun in (found := self._read(devices, ())).remote:
+                return frozenset()
+            labels = (members.read(self._disks, x, None) for x in devices)  # udev runs mdadm before it makes a record
+            uuids = frozenset({*found.uuids.get(lun, ()), *(each.uuid for each in labels if each)})
+            return uuids or found.lines.get(lun, frozenset())
+
+        with contextlib.suppress(OSError):
+            return await asyncio.to_thread(read)
+        return frozenset()
+
+    def _edits(self) -> list[int]:
+        return [path.stat().st_ctime_ns for name in _TABLES if (path := self._root / name).exists()]
+
+    def _read(self, devices: Sequence[Device], managed: Sequence[Device]) -> Found:
+        remote = _luns(each for each in devices if not _NETWORKS.isdisjoint(each.all_transports))
+        told = [(each, udev.record(self._root, each.dev).properties) for each in devices]
+        types, lower = ((x, record.get("ID_FS_TYPE", "")) for x, record in told), {y for x in devices for y in x.below}
+        stacked = _luns(x for x, kind in types if kind == _ZFS or (kind.endswith(_MEMBERS) and x.dev in lower))
+        uuids = _by_lun((each, record.get(key, "")) for each, record in told for key in _UUIDS)
+        led: list[tuple[Device | None, str]] = []
+        with contextlib.suppress(OSError):  # the check of the next boot reports that
+            boot, finder = read_boot(self._root, None), Finder(self._root, devices)
+            led = [(finder.find(x.disk), x.disk) for x in boot.lines if x.disk and boot.starter(x)]
+        lines, missing = _by_lun(led), frozenset(path for device, path in led if device is None)
+        used = {word for lun in lines for word in uuids.get(lun, ())}  # a line finds only one disk of a btrfs
+        booted = frozenset(lines).union(lun for lun, words in uuids.items() if words & used)
+        moved = _luns(managed)
+        parts = [resource for device, _ in led if device for resource in device.resources if resource.lun in moved]
+        own = {x.lun for x in parts if not any(x.meets(resource) for each in managed for resource in each.resources)}
+        return Found(remote, booted, stacked - remote, moved - own, uuids, lines, missing)
+
+    def is_between_boots(self) -> bool:
+        """Tell whether the system boots or shuts down (systemd-user-sessions(8)). Its disks may be away then."""
+        return os.access(self._root / "run/nologin", os.F_OK)
+
+
+def _luns(devices: Iterable[Device]) -> frozenset[str]:
+    return frozenset(resource.lun for device in devices for resource in device.resources)
+
+
+def _by_lun(words: Iterable[tuple[Device | None, str]]) -> Sets:
+    found: dict[str, set[str]] = {}
+    for device, word in words:
+        for lun in _luns([device] if device and word else ()):
+            found.setdefault(lun, set()).add(word)
+    return {lun: frozenset(some) for lun, some in found.items()}

@@ -1,0 +1,43 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Wires the claims."""
+
+from __future__ import annotations
+
+import asyncio
+
+from enforcer.daemon._cib_disks.watch import CibWatch
+from enforcer.daemon.claims.claimant import Claimant
+from enforcer.daemon.claims.signs import Signs
+from enforcer.daemon.claims.stored import ClaimFile, Writer
+from enforcer.daemon.core import Base
+from enforcer.daemon.rounds import neighbours
+from enforcer.linux.hardware import hardware_identity
+from enforcer.model.resource import Device
+from enforcer.settings import StoreKind, ViewKind
+from enforcer.workflow.disks.devices import Devices
+
+
+async def recall(base: Base, devices: Devices, cib: CibWatch) -> Claimant | None:
+    """Guard the disks that are not private, before the gate serves. A node that is alone claims nothing."""
+    if devices.alone:
+        return None
+    root, path = base.disks.root, base.seen_file.with_name("claims.json")
+    has_pacemaker = (root / "var/lib/pacemaker").exists
+
+    async def managed() -> list[Device]:
+        if base.settings.cluster.view is not ViewKind.PACEMAKER and not await asyncio.to_thread(has_pacemaker):
+            return []
+        from enforcer.cluster.manager.pacemaker_configuration import read_stored  # only such a node loads it
+
+        resources = cib.last_heard if cib.last_heard is not None else await asyncio.to_thread(read_stored, root)
+        return await cib.named(resources) if resources else []
+
+    after_0_6 = await asyncio.to_thread(lambda: base.seen_file.exists() and not path.exists())
+    if after_0_6:
+        await neighbours.recall(devices, base.seen_file)  # a store without sessions has not had that done
+    signs = Signs(devices, base.disks, managed, lambda: cib.last_heard or ())
+    has_pods = base.settings.store.kind is StoreKind.KUBERNETES
+    me = Writer(base.me.node, await asyncio.to_thread(hardware_identity, root), base.me.boot_id)
+    claimant = Claimant(me.node, devices, base.policy, signs, ClaimFile(path, me), has_pods=has_pods)
+    await claimant.recall(after_0_6=after_0_6 and not devices.seen_unknown())
+    return claimant

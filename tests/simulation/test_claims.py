@@ -1,0 +1,533 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A disk without a rule needs a lease, or is refused, until its node has proven it private."""
+
+import errno
+import json
+import os
+import random
+from types import SimpleNamespace
+
+import pytest
+from lab_site import TTL_S, ask, away, check, end, leases, records, restart
+
+from enforcer.daemon.claims import claimant, signs, stored
+from enforcer.model.resource import DevNum
+from enforcer.storage import system
+from tools.simulation.play import READY_S
+from tools.simulation.scheduler import sleep, until, world
+from tools.simulation.steps import Step
+from tools.simulation.storage import Lun
+from tools.simulation.uses import Use
+
+RULE = '[[rule]]\nid = "san"\non = ["mount", "swap", "write-open", "dm-load"]\nmatch = {{ device = {} }}\n'
+each_default = pytest.mark.parametrize("default", ["refuse", "lease"])
+
+
+def set_up(site, default, *ruled):
+    for node in site.nodes:
+        names = json.dumps([lun.name for lun in (*site.luns, *ruled)])
+        text = f'[defaults]\nmulti_attached = "{default}"\n{RULE.format(names)}'
+        (node.place / "policy.d/50-san.toml").write_text(text)
+        ask(node, "policy-reload")
+
+
+def attach(node, lun, *, by_fc=False):
+    return node.boot.kernel.block.add_disk(lun, node.name, "host3/rport-3:0-1" if by_fc else "host0")
+
+
+def reboot(node, lun, *, by_fc=False, files=None):
+    """Switch a node on whose LUN is there before its daemon, and return that disk."""
+    node.power_off()
+    node.power_on(install=False)
+    for path, text in (files or {}).items():
+        node.boot.kernel.machine.write(path, text)
+    disk = attach(node, lun, by_fc=by_fc)
+    node.boot.install()
+    sleep(READY_S)
+    return disk
+
+
+def fence(site, node):
+    node.power_off()
+    sleep(2 * TTL_S)
+    ask(site.nodes[1], "fence-confirm", node=node.name, boot_id=node.boot.id)
+
+
+def mount(site, number, disk, twist=""):
+    use = Use(site, Step("mount", number, for_s=1000, twist=twist), disk)
+    assert until(lambda: use.began or use.error, 30, every_s=0.01)
+    return use
+
+
+def forgive(name):
+    wrong = world.wrong
+    world.wrong = lambda judge, text: judge == name or wrong(judge, text)
+
+
+def forgive_unpublished_claims():
+    """The judge looks for a claim in the store, which these nodes cannot reach."""
+    forgive("no-lease")
+
+
+def last_refusal(node):
+    sleep(0.5)
+    return [each for each in records(node) if each.get("effect") == "refuse"][-1]
+
+
+@each_default
+def test_a_new_disk_of_one_node_mounts_at_once_without_a_lease_and_then_needs_no_store(default):
+    def story(site):
+        set_up(site, default)
+        disk, began = attach(site.nodes[0], Lun(7)), world.now
+        first = mount(site, 0, disk)
+        assert first.began and world.now < began + 1 and leases(site.nodes[0]) == []
+        end(first)
+        with away(site.nodes[0]):
+            sleep(4 * READY_S)
+            assert mount(site, 0, disk).began
+
+    check(story)
+
+
+@each_default
+def test_a_disk_that_comes_while_the_store_is_away_is_refused_with_a_way_out_until_it_is_back(default):
+    def story(site):
+        set_up(site, default)
+        with away(site.nodes[0]):
+            sleep(2 * READY_S)
+            disk = attach(site.nodes[0], Lun(7))
+            assert mount(site, 0, disk).error == errno.EAGAIN
+            refusal = last_refusal(site.nodes[0])
+            assert "only the lease store can tell" in refusal["reason"] and 'mode = "off"' in refusal["remedy"]
+        sleep(2 * READY_S)
+        assert mount(site, 0, disk).began
+
+    check(story)
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("CLAIM_SEEDS", 6))))
+def test_of_two_nodes_that_get_a_lun_and_mount_it_exactly_one_does_and_then_it_moves(seed):
+    def story(site):
+        set_up(site, "lease")
+        dice, lun, disks, uses = random.Random(seed), Lun(7), {}, {}
+
+        def come(number):
+            sleep(dice.choice([0, 0.01, 1, 4]) * dice.random())
+            disks[number] = attach(site.nodes[number], lun, by_fc=seed % 3 == 0)
+            sleep(dice.choice([0, 0.01, 1, 4]) * dice.random())
+            uses[number] = mount(site, number, disks[number])
+
+        for thread in [node.boot.users.spawn(lambda n=n: come(n)) for n, node in enumerate(site.nodes)]:
+            thread.join()
+        (winner,) = [number for number, use in uses.items() if use.began]
+        sleep(2 * READY_S)
+        end(uses[winner])
+        assert mount(site, 1 - winner, disks[1 - winner]).began
+
+    check(story)
+
+
+@each_default
+def test_a_node_that_misses_the_store_cannot_mount_a_new_lun_beside_its_holder(default):
+    def story(site):
+        set_up(site, default)
+        lun = Lun(7)
+        with away(site.nodes[1]):
+            assert mount(site, 0, attach(site.nodes[0], lun)).began
+            assert mount(site, 1, attach(site.nodes[1], lun)).error
+
+    check(story)
+
+
+def test_a_claim_outlasts_a_fencing_and_its_node_mounts_at_boot_without_the_store():
+    def story(site):
+        set_up(site, "lease")
+        (one, two), lun = site.nodes, Lun(7)
+        assert mount(site, 0, attach(one, lun)).began
+        fence(site, one)
+        there = attach(two, lun)
+        assert mount(site, 1, there).error == errno.EBUSY
+        refusal = last_refusal(two)
+        assert "node-0 has claimed it" in refusal["reason"] and "enforcer node retire node-0" in refusal["remedy"]
+        with away(one):
+            again = mount(site, 0, reboot(one, lun))
+            assert again.began and mount(site, 1, there).error
+        sleep(4 * READY_S)
+        assert mount(site, 1, there).error and len(leases(two)) == 1
+        end(again)
+        assert mount(site, 1, there).began
+
+    check(story)
+
+
+@pytest.mark.parametrize("way", ["retire", "rule", "detach"])
+def test_the_claim_of_a_node_that_is_off_refuses_nothing_after(way):
+    def story(site):
+        set_up(site, "lease")
+        (one, two), lun = site.nodes, Lun(7)
+        end(mount(site, 0, disk := attach(one, lun)))
+        if way == "detach":
+            one.boot.kernel.block.remove(disk)
+        sleep(3 * READY_S)
+        if way == "rule":
+            set_up(site, "lease", lun)
+        fence(site, one)
+        if way == "retire":
+            ask(two, "node-retire", node=one.name)
+        assert mount(site, 1, attach(two, lun)).began
+
+    check(story)
+
+
+@pytest.mark.parametrize("by_fc", [True, False], ids=["on-a-san", "listed-before"])
+def test_a_disk_that_moves_is_never_claimed_so_a_fencing_frees_it(by_fc):
+    def story(site):
+        set_up(site, "lease")
+        (one, two), lun = site.nodes, Lun(7)
+        if not by_fc:
+            there = attach(two, lun)
+            sleep(2 * READY_S)
+        here = attach(one, lun, by_fc=by_fc)
+        if not by_fc:
+            sleep(3 * READY_S)
+            two.boot.kernel.block.remove(there)
+            sleep(3 * READY_S)
+            restart(site)
+        assert mount(site, 0, here).began and len(leases(one)) == 1
+        fence(site, one)
+        assert mount(site, 1, attach(two, lun, by_fc=by_fc)).began
+        with away(one):
+            assert mount(site, 0, reboot(one, lun, by_fc=by_fc)).error
+
+    check(story)
+
+
+def test_the_san_lun_of_a_line_of_fstab_mounts_after_a_loss_of_power_while_the_store_is_away():
+    def story(site):
+        set_up(site, "lease")
+        one, lun = site.nodes[0], Lun(7)
+        one.boot.kernel.machine.write("etc/fstab", line := f"/dev/disk/by-id/{lun.name} /var/lib/etcd ext4 defaults\n")
+        assert mount(site, 0, attach(one, lun, by_fc=True)).began and leases(one) == []
+        sleep(READY_S)
+        with away(one):
+            assert mount(site, 0, reboot(one, lun, by_fc=True, files={"etc/fstab": line})).began
+
+    check(story)
+
+
+@each_default
+def test_at_the_upgrade_each_unguarded_disk_counts_as_claimed_without_the_store(default):
+    def story(site):
+        set_up(site, "refuse")
+        one, own, shared = site.nodes[0], Lun(7), Lun(8)
+        disks = [attach(one, own, by_fc=True), attach(one, shared), attach(site.nodes[1], shared)]
+        sleep(3 * READY_S)
+        set_up(site, default)
+        with away(one):
+            (one.place / "state/claims.json").unlink()
+            restart(site)
+            assert mount(site, 0, disks[0]).began and mount(site, 0, disks[1]).error
+
+    check(story)
+
+
+REPLACED = {  # the new disk's UUID, whether it is on a SAN, whether the old one had left before, and whether it mounts
+    "by a copy": ("old", False, False, True),
+    "by a blank disk": ("", False, False, True),
+    "by other data": ("other", False, False, False),
+    "by a copy on a SAN": ("old", True, False, False),
+    "after its claim has ended": ("old", False, True, False),
+}
+
+
+@pytest.mark.parametrize("how", REPLACED)
+def test_a_private_disk_that_was_replaced_mounts_at_boot_without_the_store_only_if_nobody_else_can_have_it(how):
+    uuid, by_fc, had_left, mounts = REPLACED[how]
+
+    def story(site):
+        set_up(site, "refuse")
+        one, line = site.nodes[0], "/dev/sdc /srv ext4 x-enforcer\n"
+        one.boot.kernel.machine.write("etc/fstab", line)
+        old = attach(one, Lun(7))
+        one.boot.kernel.machine.write(record := f"run/udev/data/b{old.dev}", "E:ID_FS_UUID_ENC=old\n")
+        end(mount(site, 0, old))
+        if had_left:
+            one.boot.kernel.machine.write("etc/fstab", "")
+            one.boot.kernel.block.remove(old)
+        sleep(2 * READY_S)
+        forgive_unpublished_claims()
+        with away(one):
+            disk = reboot(one, Lun(8), by_fc=by_fc, files={"etc/fstab": line, record: f"E:ID_FS_UUID_ENC={uuid}\n"})
+            assert mount(site, 0, disk).began is mounts
+
+    check(story)
+
+
+@pytest.mark.parametrize("is_booting", [True, False])
+def test_a_node_that_was_upgraded_while_it_was_off_also_keeps_the_disks_that_its_boot_brings_late(is_booting):
+    def story(site):
+        set_up(site, "refuse")
+        one = site.nodes[0]
+        forgive_unpublished_claims()
+        with away(one):
+            (one.place / "state/claims.json").unlink()
+            one.boot.host.booted_s -= 0 if is_booting else 600
+            restart(site)
+            assert mount(site, 0, attach(one, Lun(7), by_fc=True)).began is is_booting
+
+    check(story)
+
+
+def test_a_disk_that_comes_from_another_node_is_never_claimed_so_a_fencing_gives_it_back():
+    def story(site):
+        set_up(site, "lease")
+        (one, two), lun = site.nodes, Lun(7)
+        there = attach(two, lun)
+        sleep(2 * READY_S)
+        two.boot.kernel.block.remove(there)
+        sleep(3 * READY_S)
+        assert mount(site, 0, attach(one, lun)).began and len(leases(one)) == 1
+        fence(site, one)
+        assert mount(site, 1, attach(two, lun)).began
+
+    check(story)
+
+
+def test_a_claim_that_a_fencing_ends_lasts_over_a_restart_and_not_over_a_boot():
+    def story(site):
+        one, lun = site.nodes[0], Lun(7)
+        set_up(site, "refuse", lun)
+        disk = attach(one, lun)
+        sleep(2 * READY_S)
+        with away(one):
+            set_up(site, "refuse")
+            restart(site)
+            assert mount(site, 0, disk).began
+            assert mount(site, 0, reboot(one, lun)).error == errno.EAGAIN
+
+    check(story)
+
+
+def test_a_claim_that_the_file_cannot_lose_stays_published(monkeypatch):
+    def story(site):
+        set_up(site, "lease")
+        (one, two), lun = site.nodes, Lun(7)
+        end(mount(site, 0, disk := attach(one, lun)))
+        forgive("warning")
+        with monkeypatch.context() as patch:
+            patch.setattr(stored, "atomic_file", SimpleNamespace(write=fail))
+            one.boot.kernel.block.remove(disk)
+            sleep(3 * READY_S)
+            assert mount(site, 1, there := attach(two, lun)).error == errno.EBUSY
+        sleep(3 * READY_S)
+        assert mount(site, 1, there).began
+
+    def fail(*_, **__):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    check(story)
+
+
+def test_a_node_that_never_had_a_claim_takes_no_new_disk_for_private_at_its_next_boot():
+    def story(site):
+        set_up(site, "refuse")
+        lun = Lun(7)
+        assert mount(site, 0, attach(site.nodes[0], lun)).began
+        with away(site.nodes[1]):
+            assert mount(site, 1, reboot(site.nodes[1], lun)).error
+
+    check(story)
+
+
+@pytest.mark.parametrize("shuts_down", [False, True])
+def test_the_claim_on_a_lun_that_has_left_lasts_only_if_a_shutdown_has_logged_out_of_it(shuts_down):
+    def story(site):
+        set_up(site, "refuse")
+        (one, two), lun = site.nodes, Lun(7)
+        end(mount(site, 0, disk := attach(one, lun, by_fc=True)))
+        if shuts_down:
+            one.boot.kernel.machine.write("run/nologin", "")
+        one.boot.kernel.block.remove(disk)
+        sleep(3 * READY_S)
+        one.power_off()
+        assert mount(site, 1, attach(two, lun, by_fc=True)).began is not shuts_down
+
+    check(story)
+
+
+def test_a_fencing_ends_the_claim_of_a_node_that_enforces_on_the_disk():
+    def story(site):
+        (one, two), lun = site.nodes, Lun(7)
+        set_up(site, "refuse")
+        (one.place / "policy.d/60-new.toml").write_text(RULE.replace("san", "new").format(json.dumps(lun.name)))
+        ask(one, "policy-reload")
+        assert mount(site, 0, attach(one, lun)).began
+        sleep(2 * READY_S)
+        fence(site, one)
+        there = attach(two, lun)
+        sleep(2 * READY_S)
+        assert mount(site, 1, there).began
+
+    check(story)
+
+
+LINE = "/dev/sdc /srv ext4 x-enforcer\n"
+
+
+def clone(original, node):
+    node.power_off()
+    sleep(2 * TTL_S)
+    for name in ("claims.json", "seen.json"):
+        (node.place / "state" / name).write_text((original.place / "state" / name).read_text())
+
+
+def test_a_clone_gets_its_copies_without_the_store_and_takes_no_claim_from_its_original():
+    def story(site):
+        set_up(site, "lease")
+        (one, two), lun = site.nodes, Lun(7)
+        disk = attach(one, lun)
+        one.boot.kernel.machine.write(record := f"run/udev/data/b{disk.dev}", uuid := "E:ID_FS_UUID_ENC=old\n")
+        end(mount(site, 0, disk))
+        clone(one, two)
+        forgive_unpublished_claims()
+        with away(two):
+            assert mount(site, 1, reboot(two, Lun(8), files={"run/nologin": "", record: uuid})).began
+        sleep(8 * READY_S)
+        with away(one):
+            assert mount(site, 0, reboot(one, lun)).began
+
+    check(story)
+
+
+def test_a_clone_that_gets_the_very_disk_of_its_original_has_no_claim_on_it():
+    def story(site):
+        set_up(site, "lease")
+        (one, two), lun = site.nodes, Lun(7)
+        assert mount(site, 0, attach(one, lun)).began
+        clone(one, two)
+        with away(two):
+            assert mount(site, 1, reboot(two, lun)).error
+
+    check(story)
+
+
+@each_default
+@pytest.mark.parametrize("returns", [True, False])
+def test_the_disk_of_a_line_that_falls_off_its_bus_stays_claimed_until_another_node_has_it(default, returns):
+    def story(site):
+        set_up(site, default)
+        (one, two), lun = site.nodes, Lun(7)
+        one.boot.kernel.machine.write("etc/fstab", LINE)
+        end(mount(site, 0, disk := attach(one, lun)))
+        one.boot.kernel.block.remove(disk)
+        sleep(3 * READY_S)
+        if returns:
+            with away(one):
+                assert mount(site, 0, reboot(one, lun, files={"etc/fstab": LINE})).began
+        else:
+            assert mount(site, 1, attach(two, lun)).began
+
+    check(story)
+
+
+def test_beside_pods_a_claim_outlasts_the_boot_soon_after_its_disk_has_got_a_line(monkeypatch):
+    init = claimant.Claimant.__init__
+    monkeypatch.setattr(claimant.Claimant, "__init__", lambda *words, has_pods: init(*words, has_pods=True))
+
+    def story(site):
+        set_up(site, "refuse")
+        one, lun = site.nodes[0], Lun(7)
+        assert mount(site, 0, attach(one, lun)).began
+        sleep(2 * READY_S)
+        one.boot.kernel.machine.write("etc/fstab", LINE)
+        sleep(READY_S)
+        with away(one):
+            assert mount(site, 0, reboot(one, lun, files={"etc/fstab": LINE})).began
+
+    check(story)
+
+
+@each_default
+def test_a_fencing_frees_a_disk_that_pacemaker_moves(monkeypatch, default):
+    init, lun = signs.Signs.__init__, Lun(7)
+
+    def with_resource(self, devices, disks, _, cib):
+        async def managed():
+            return devices.on_lun(lun.name)
+
+        init(self, devices, disks, managed, cib)
+
+    monkeypatch.setattr(signs.Signs, "__init__", with_resource)
+
+    def story(site):
+        set_up(site, default)
+        one, two = site.nodes
+        assert mount(site, 0, attach(one, lun)).began
+        sleep(2 * READY_S)
+        fence(site, one)
+        there = attach(two, lun)
+        sleep(2 * READY_S)
+        assert mount(site, 1, there).began
+        with away(one):
+            assert mount(site, 0, reboot(one, lun)).error
+
+    check(story)
+
+
+def test_the_end_of_a_trial_ends_the_claim_on_a_lun_of_a_san():
+    def story(site):
+        set_up(site, "audit")
+        (one, two), lun = site.nodes, Lun(7)
+        disk = attach(one, lun, by_fc=True)
+        sleep(2 * READY_S)
+        set_up(site, "lease")
+        sleep(3 * READY_S)
+        assert mount(site, 0, disk).began
+        fence(site, one)
+        assert mount(site, 1, attach(two, lun, by_fc=True)).began
+
+    check(story)
+
+
+def test_a_lun_of_a_san_that_0_6_left_unguarded_stays_so():
+    def story(site):
+        set_up(site, "lease")
+        disk = attach(one := site.nodes[0], Lun(7), by_fc=True)
+        sleep(2 * READY_S)
+        (one.place / "state/claims.json").unlink()
+        for _ in range(2):
+            restart(site)
+            sleep(3 * READY_S)
+        assert mount(site, 0, disk).began and leases(one) == []
+
+    check(story)
+
+
+def test_the_copy_of_a_disk_that_had_swap_mounts_at_boot_without_the_store(monkeypatch):
+    find = system._Search._node  # the simulation has no block nodes
+    monkeypatch.setattr(system._Search, "_node", lambda self, x: [DevNum(8, 32)] if x == b"/dev/sdc" else find(self, x))
+
+    def story(site):
+        set_up(site, "refuse")
+        forgive("warning")  # nor has it a root
+        old = attach(one := site.nodes[0], Lun(7))
+        one.boot.kernel.machine.write(record := f"run/udev/data/b{old.dev}", uuid := "E:ID_FS_UUID_ENC=old\n")
+        sleep(2 * READY_S)
+        one.boot.kernel.machine.write("proc/swaps", "Filename Type Size Used Priority\n/dev/sdc partition 1 0 -2\n")
+        sleep(3 * READY_S)
+        forgive_unpublished_claims()
+        with away(one):
+            assert mount(site, 0, reboot(one, Lun(8), files={record: uuid})).began
+
+    check(story)
+
+
+def test_a_new_disk_mounts_at_the_first_try_right_after_an_outage():
+    def story(site):
+        set_up(site, "lease")
+        with away(site.nodes[0]):
+            disk = attach(site.nodes[0], Lun(7))
+            sleep(1.5 * READY_S)
+        assert mount(site, 0, disk).began
+
+    check(story)
