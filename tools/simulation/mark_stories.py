@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Stories of MMP blocks, while the daemon's first look at all processes is slow."""
+"""Stories of MMP blocks, mostly while the daemon's first look at all processes is slow."""
 
 from __future__ import annotations
 
@@ -41,3 +41,10 @@ def _own_mark_during_the_first_look(site: Site) -> None:
     """A program from before the installation keeps an MMP block alive. That refuses no other program on its node."""
     tries = (Step("open", at_s=at_s) for at_s in range(6, 30, 4))
     play(site, [Step("open", for_s=40, twist="mmp"), _SLOW_LOOK, *tries])
+
+
+@story(Setup(stack="partitions", ttl_s=12))
+def _caller_waits_on_a_marked_partition(site: Site) -> None:
+    """The whole disk is granted meanwhile. The caller's file is no use, so the marks on its partition still count."""
+    play(site, [_STRANGER, Step("repartition", at_s=6), Step("open", at_s=6.001)])
+    assert site.counts["vetoes"] and not site.counts["uses"]

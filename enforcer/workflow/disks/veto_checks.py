@@ -384,10 +384,10 @@ class Vetoes:
         return [paths for paths in media.values() if not any(self._in_use(each, wanted) for each in paths)]
 
     def _in_use(self, device: Device, wanted: Collection[ResourceId]) -> bool:
-        """True for another part of the LUN that we use. All opens of what is wanted itself still wait for a verdict."""
+        """True for another part of the LUN that we use. A caller that waits for its verdict has left no mark."""
         if device.start is not None and all(is_volume(r) or is_change(r) for r in wanted):
             return False  # a disk of their group, which only LVM has open
-        return self._uses.busy(device.dev) and not all(r in wanted for r in device.resources)
+        return self._uses.seems_used(device.dev) and not all(r in wanted for r in device.resources)
 
     def _read(self, paths: list[Device], here: Callable[[], Local]) -> tuple[Device, tuple[Mark, ...]] | None:
         """By the first path that can be read. None if nobody can open any. Raises OSError."""
