@@ -241,6 +241,11 @@ CODES: dict[str, Code] = {
         "a disk lacks automatic takeover until its next mount",
         "when it suits you, unmount it and mount it again; to see its use: enforcer who",
     ),
+    "lun-not-reserved": _warning(
+        Verdict.BUT,
+        "a leased LUN is not among those to reserve",
+        "add it to reservation in [lost] on each node, then: enforcer drain && systemctl restart enforcerd",
+    ),
     "peer-without-agent": _warning(
         Verdict.BUT,
         "another node has no fence agent",

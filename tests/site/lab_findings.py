@@ -52,6 +52,10 @@ FAULTS = (
 # Only a running daemon words these.
 WORDED = (
     ("two-writers", f"IN USE ON TWO NODES: the system of node-2 lives on {LUN}, and it is leased here"),
+    (
+        "lun-not-reserved",
+        f"{LUN} is leased, but reservation in [lost] does not name it, so its failover waits for the watchdog",
+    ),
     ("unleased-use", "sda1 is mounted at /srv/db here, and the lease store did not answer"),
     ("outdated-stack", "md0 is outdated: it ran here without a lease while node-1 had one"),
     ("wrong-path", f"sdb: the array has put wwn-0x5000c50015ea71ad behind sdb, which this node knows as {LUN}"),

@@ -15,6 +15,7 @@ from enforcer.daemon.feature import Feature
 from enforcer.daemon.health._forecast import Forecast
 from enforcer.daemon.health.coverage import Coverage
 from enforcer.daemon.health.report import Report
+from enforcer.daemon.health.unreserved import Unreserved
 from enforcer.daemon.health.verbs import HealthVerbs, _Blockers, _Places
 from enforcer.model.findings import Finding
 from enforcer.settings import Store, StoreKind, membership
@@ -34,6 +35,9 @@ class Warnings(Feature):
 def wire_warnings(base: Base, core: Core, store: Callable[[], Store]) -> Warnings:
     """``store()``: that section of the settings, as the last reload has taken it."""
     forecast = Forecast(base.start.root, Site.of(base.settings), core.devices, base.policy, lambda: of_files(store()))
+    if base.settings.store.kind is StoreKind.SANLOCK:
+        unreserved = Unreserved(core.devices, base.reserved).findings
+        return Warnings(look=forecast.look, findings=lambda: [*forecast.found, *unreserved()], loops=(forecast.run,))
     if base.settings.store.kind is not StoreKind.ETCD or membership.obstacle(base.settings):
         return Warnings(look=forecast.look, findings=lambda: forecast.found, loops=(forecast.run,))
     from enforcer.cluster.etcd._endpoints import EndpointWatch

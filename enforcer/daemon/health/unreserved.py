@@ -1,0 +1,37 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds the shared LUNs that need a lease, and that ``[lost] reservation`` misses although it names others."""
+
+from __future__ import annotations
+
+from enforcer.model.findings import Finding, finding
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.reserved_luns import ReservedLuns
+
+
+class Unreserved:
+    """For sanlock, where only a person or a reboot frees such a LUN of a dead node. It looks again after a change."""
+
+    def __init__(self, devices: Devices, reserved: ReservedLuns) -> None:
+        self._devices, self._reserved = devices, reserved
+        self._made_of: object = None
+        self._found: list[Finding] = []
+
+    def findings(self) -> list[Finding]:
+        devices = self._devices
+        made_of = devices.catalogue.changes, devices.catalogue.judgements, devices.seen()
+        if not self._reserved.none and made_of != self._made_of:
+            said = "is leased, but reservation in [lost] does not name it, so no node can evict its dead holder"
+            self._found = [finding("lun-not-reserved", lun, f"{lun} {said}") for lun in sorted(self._missed())]
+            self._made_of = made_of
+        return self._found
+
+    def _missed(self) -> set[str]:
+        known = self._devices.known
+        enforced = (x for x in known.values() if x.guarding.guarded and not x.guarding.audit and x.facts.seen_by)
+        disks = (known[dev].own for x in enforced for dev in (x.device.dev, *x.device.below) if dev in known)
+        return {
+            disk.resources[0].lun
+            for disk in disks
+            if disk.resources and not disk.below
+            if not any(self._reserved.named(each.lun) for each in (*disk.resources, *disk.former))
+        }
