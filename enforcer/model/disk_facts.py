@@ -21,6 +21,7 @@ entry                             means
 ``about-disk:unleased:LUN``       it may use this guarded LUN without a lease, any for ``*``, none for ``-``
 ``about-disk:use:KIND:RESOURCE``  it can write there without a lease; KIND is ``system`` for its own system, or ``data``
 ``about-disk:claims:RUNS``        the listed LUNs that it may use without a lease (``disk_claims.py``), from 0.7.0 on
+``about-disk:content:FIELDS``     the UUIDs and the content of a disk (``disk_content.py``), from 0.7.0 on
 ``about-disk:home:KEY:RANK``      it has used that held stack, and the highest rank did last (``daemon/homes/ranks.py``)
 ``about-disk:home:all``           it names every held stack that it has used last, from 0.7.0 on
 ``about-disk:left``               it has left this cluster by ``enforcer store confirm``
@@ -116,6 +117,7 @@ class Published:
     uses: frozenset[UnleasedUse] = frozenset()
     homes: frozenset[str] = frozenset()  # whole entries, which ``read`` leaves out
     claims: Mapping[str, Claim] | None = None  # None: it does not say
+    contents: frozenset[str] = frozenset()  # whole entries too
 
     @property
     def older(self) -> bool:
@@ -137,8 +139,8 @@ class Published:
         said += [] if self.claims is None else [CLAIMS + disk_claims.write(self.claims, self.luns)]
         said += [STATE + self.state] if self.state else []
         uses = [use.entry() for use in self.uses]
-        room = MOST_BYTES - min(sum(map(len, uses)), FEW_USES_BYTES)
-        return frozenset((*self.luns, *former, *said, *uses, *self.homes, *self._descriptions(room)))
+        room = MOST_BYTES - min(sum(map(len, uses)), FEW_USES_BYTES) - sum(map(len, self.contents))
+        return frozenset((*self.luns, *former, *said, *uses, *self.homes, *self.contents, *self._descriptions(room)))
 
     def _descriptions(self, left: int) -> Iterable[str]:
         for lun, disk in sorted(self.disks.items()):

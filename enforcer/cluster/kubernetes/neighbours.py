@@ -33,6 +33,7 @@ from enforcer.cluster.kubernetes.records import NodeDisk, write_use
 from enforcer.cluster.kubernetes.stances import DEPARTED, DETACHED, SILENT, UNKNOWN, Sharer, Stance, luns_of
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS
+from enforcer.model.disk_content import contents_in, have_to_compare
 from enforcer.model.disk_facts import claims_in
 from enforcer.model.lease import Holder
 
@@ -210,6 +211,7 @@ class Neighbours:
         teller_of = {each: await self._teller(each, tellers) for each in news}
         self._relied = {each: node for each, node in self._relied.items() if each not in news}
         told = set(await self._watchers(news & me.guards, found))
+        told |= _to_compare(me, found)  # each of them must answer, whatever its stance
         for node, other in found.items():
             for each in other.lacks(news):
                 if (teller := teller_of[each]) is not None and node in teller.tells:
@@ -245,6 +247,13 @@ class Neighbours:
         kept = {*choice.nodes.values(), *choice.misses, *self._relied.values(), *unaware}
         kept |= {node for node, each in found.items() if each.record.uses and each.record.sees & mine.sees}
         kept |= {node for node, each in found.items() if claims_in(each.record.entries) & mine.sees}
+        kept |= _to_compare(me, found)
         self.records = {node: found[node].record for node in sorted(kept)}
         self._choice = choice
         self._sought.clear()
+
+
+def _to_compare(me: Sharer, found: _Found) -> set[str]:
+    """Name the nodes that may have a disk of this one although no name of the hardware says so."""
+    mine = contents_in(me.record.entries)
+    return {node for node, each in found.items() if mine and have_to_compare(mine, each.record.entries)}
