@@ -44,16 +44,18 @@ def read_marks(read: Read) -> frozenset[Mark]:
     """All that the disk can be known by. Raises what ``read`` raises."""
     head = read(0, HEAD_BYTES)
     found = set(filesystems(head))
-    table = _gpt(head)
-    if table is not None:
-        guid, starts = table[0], _gpt_parts(table, read)
-        found.add(Mark(Known.DISK_GUID, guid))
-    else:
-        starts = _mbr_parts(head, read)
-    for number, start in enumerate(starts):
-        if start and number < MOST_PARTS:
-            found.update(filesystems(read(start, HEAD_BYTES)))
+    if table := _gpt(head):
+        found.add(Mark(Known.DISK_GUID, table[0]))
+    for start, _ in partitions(head, read):
+        found.update(filesystems(read(start, HEAD_BYTES)))
     return frozenset(found)
+
+
+def partitions(head: bytes, read: Read) -> list[tuple[int, int]]:
+    """List start and size of each partition in the table on the disk, in bytes. Raises what ``read`` raises."""
+    table = _gpt(head)
+    found = [*(_gpt_parts(table, read) if table else _mbr_parts(head, read))]
+    return [(start, size) for start, size in found[:MOST_PARTS] if start]
 
 
 def filesystems(head: bytes) -> Iterator[Mark]:
@@ -85,41 +87,42 @@ def _gpt(head: bytes) -> tuple[str, int, int, int, int] | None:
     return None
 
 
-def _gpt_parts(table: tuple[str, int, int, int, int], read: Read) -> Iterator[int]:
-    """Where each partition begins, in bytes."""
+def _gpt_parts(table: tuple[str, int, int, int, int], read: Read) -> Iterator[tuple[int, int]]:
+    """Where each partition begins, and its size, in bytes."""
     _, at, count, size, sector = table
     if not 128 <= size <= 4096 or at >= 1 << 40:
         return
     entries = read(at, min(count, MOST_PARTS) * size)
     for entry in range(0, len(entries) - 127, size):
         if entries[entry : entry + 16].strip(b"\0"):
-            yield _within(struct.unpack_from("<Q", entries, entry + 32)[0] * sector)
+            first, last = struct.unpack_from("<QQ", entries, entry + 32)
+            yield _within(first * sector), (last + 1 - first) * sector
 
 
-def _mbr_parts(head: bytes, read: Read) -> Iterator[int]:
+def _mbr_parts(head: bytes, read: Read) -> Iterator[tuple[int, int]]:
     """The same for an MBR, with its logical partitions. Its sectors have 512 bytes nearly everywhere."""
-    for kind, start in _entries(head):
-        yield 0 if kind in _EXTENDED else _within(start * 512)
-    chain = next((start for kind, start in _entries(head) if kind in _EXTENDED), 0)
+    for kind, start, size in _entries(head):
+        yield 0 if kind in _EXTENDED else _within(start * 512), size * 512
+    chain = next((start for kind, start, _ in _entries(head) if kind in _EXTENDED), 0)
     following = chain
     for _ in range(MOST_LOGICAL if chain else 0):
         here = following
         following = 0
-        for kind, start in _entries(read(here * 512, 512)):
+        for kind, start, size in _entries(read(here * 512, 512)):
             if kind in _EXTENDED:
                 following = chain + start
             else:
-                yield _within((here + start) * 512)
+                yield _within((here + start) * 512), size * 512
         if not following:
             return
 
 
-def _entries(sector: bytes) -> list[tuple[int, int]]:
-    """Type and first sector of those entries of a partition table that are used."""
+def _entries(sector: bytes) -> list[tuple[int, int, int]]:
+    """Type, first sector and number of sectors of those entries of a partition table that are used."""
     if len(sector) < 512 or sector[510:512] != b"\x55\xaa":
         return []
-    found = [(sector[at + 4], struct.unpack_from("<I", sector, at + 8)[0]) for at in range(446, 510, 16)]
-    return [(kind, start) for kind, start in found if kind and start]
+    found = [(sector[at + 4], *struct.unpack_from("<II", sector, at + 8)) for at in range(446, 510, 16)]
+    return [(kind, start, size) for kind, start, size in found if kind and start]
 
 
 def _within(offset: int) -> int:

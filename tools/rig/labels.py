@@ -14,6 +14,7 @@ MBR_AT = 446  # bytes
 MD_AT = 4096  # version 1.2
 BCACHE_AT = 4096
 BTRFS_AT = 65536
+XFS_LOG_AT = 4 << 20
 FIRST = 2048  # the sector where the extents of a volume group begin
 EXTENT = 8  # sectors
 _PV = "P" * 32
@@ -52,6 +53,16 @@ def ext4_head(uuid: bytes = b"", *, mounts: int = 0, mounted_s: int = 0, needs_r
     return bytes(data)
 
 
+def xfs_head(uuid: bytes) -> bytes:
+    """The superblock of an XFS with a log of 1 MiB at ``XFS_LOG_AT`` (struct xfs_dsb)."""
+    return struct.pack(">4sI24x16sQ28xI8xI24xB", b"XFSB", 4096, uuid, 1 << 10, 1024, 256, 10)
+
+
+def xfs_log(sectors: int, change: int) -> bytes:
+    """The beginning of a log in its first cycle. Only its last sector depends on ``change``."""
+    return (b"\0\0\0\1".ljust(512, b"\0") * (200 + sectors)) + struct.pack(">II", 1, change)
+
+
 def ext4_with_mmp(host: str, sequence: int, written_s: int) -> bytes:
     """A mounted ext4 of four blocks of 1 KiB, up to the end of its MMP block (struct mmp_struct)."""
     data = bytearray(ext4_head(b"with mmp", needs_recovery=True))
@@ -66,11 +77,14 @@ def volume_names(volume: int) -> tuple[str, str]:
     return f"vg-lv{volume}", f"LVM-{VG}{volume:032}"
 
 
-def lvm_head(extents: Mapping[int, int], *, seqno: int = 1, group: str = "vg") -> bytes:
-    """The beginning of the only disk of a group. ``extents``: the one extent of each volume. Volume 3 is ``lv3``."""
+def lvm_head(extents: Mapping[int, int], *, seqno: int = 1, group: str = "vg", each: int = 1) -> bytes:
+    """The beginning of the only disk of a group. Volume 3 is ``lv3``.
+
+    ``extents``: the first extent of each volume. ``each``: how many it has.
+    """
     volumes = "".join(
         f'lv{volume} {{\nid = "{volume:032}"\nstatus = ["READ", "WRITE", "VISIBLE"]\nsegment1 {{\n'
-        f'start_extent = 0\nextent_count = 1\ntype = "striped"\nstripes = ["pv0", {extent}]\n}}\n}}\n'
+        f'start_extent = 0\nextent_count = {each}\ntype = "striped"\nstripes = ["pv0", {extent}]\n}}\n}}\n'
         for volume, extent in extents.items()
     )
     return _lvm_head(group, VG, _PV, f"seqno = {seqno}\n", volumes)
