@@ -33,6 +33,7 @@ from enforcer.daemon._hold import wiring as hold_wiring
 from enforcer.daemon._outdated import wiring as outdated_wiring
 from enforcer.daemon.backends import Guarantees, OfName, make_view
 from enforcer.daemon.claims import wiring as claims_wiring
+from enforcer.daemon.contents import wiring as contents_wiring
 from enforcer.daemon.control import Answer, Control
 from enforcer.daemon.core import Base, Start, opened_base
 from enforcer.daemon.disks import wiring as disks_wiring
@@ -132,6 +133,7 @@ async def put_together(
     stack.push_async_callback(tasks.close)  # if the start fails before the other loops begin
     await open_store(base.store, base.store_state, Path(base.settings.paths.state_dir), tasks)
     cib = cib_wiring.make_watch(base, devices)
+    comparer = await contents_wiring.recall(base, kernel.tables, devices)
     claimant = await claims_wiring.recall(base, devices, cib)
     view = make_view(base.settings, devices.resolve, base.recorder.notice, base.disks, cib.hear)
     outside.push_async_callback(view.close)
@@ -176,6 +178,7 @@ async def put_together(
             pools=pools.watch,
             outdated=outdated.watch,
             inherit=claimant.inherit if claimant else None,
+            doubts=comparer,
         )
     )
     reserving = await stack.enter_async_context(reserving_wiring.wired(base, core))
@@ -193,8 +196,9 @@ async def put_together(
         in_the_way,
         leasing.peer_uses,
     )
+    of_contents = comparer.findings if comparer else list
     report = health_wiring.make_report(
-        base, core, sections, accept, lambda: [*warnings.findings(), *hold.findings(), *cib.found]
+        base, core, sections, accept, lambda: [*warnings.findings(), *hold.findings(), *cib.found, *of_contents()]
     )
     rounds = rounds_wiring.wire(
         base,
@@ -209,6 +213,7 @@ async def put_together(
         disk_leases,
         homes.entries,
         claimant,
+        comparer,
     )
     queries = stack.enter_context(queries_wiring.wired(base, core, rounds.conflicts, report.unasked, mounted.places))
     features: Feature = together(

@@ -134,6 +134,11 @@ CODES: dict[str, Code] = {
         "let the nodes reach the LUN by gateways that share their reservations, or take it out of reservation in "
         "[lost]; until then, a takeover needs a fencing",
     ),
+    "disks-alike": _warning(
+        Verdict.AT_RISK,
+        "two nodes use disks that may be one",
+        'if it is one disk, end one of the two uses, then check the filesystem; if not, give it a rule in mode "off"',
+    ),
     "daemon-older": _warning(
         Verdict.UNKNOWN,
         "this older enforcerd does not say what it guards; try enforcer who",
@@ -274,6 +279,12 @@ CODES: dict[str, Code] = {
         "mount bpffs if it is gone, and start enforcerd without --no-pin",
     ),
     "protection-gap": _warning(Verdict.BUT, "this kernel cannot shield all of the gate from root", "enforcer doctor"),
+    "disk-nameless": Code(
+        Severity.INFO,
+        Verdict.BUT,
+        "a disk has neither an identity nor a UUID",
+        'if nodes share it, give it a serial number or a name in [disks]; if not, give it a rule in mode "off"',
+    ),
 }
 NEVER_ACCEPTED = "two-writers"
 #: Their subject is a node.

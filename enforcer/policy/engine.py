@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from enum import IntEnum
 
 from enforcer.model._fenced_nodes import FencedNodes
+from enforcer.model.disk_content import is_content_name
 from enforcer.model.intent import Intent, Source
 from enforcer.model.resource import GIVE_A_NAME, Device, UseKind
 from enforcer.policy.match import (
@@ -60,6 +61,7 @@ class Facts:
     unproven: bool = False  # one of the LUNs is not proven private
     pending: bool = False  # and the next round may prove it
     claimed_by: frozenset[str] = frozenset()  # other nodes that may use one of the LUNs without a lease
+    uncompared: bool = False  # only its content can tell whether another node has one of the disks, and has not yet
 
 
 NO_FACTS = Facts()
@@ -244,6 +246,7 @@ def _by_default(policy: Policy, device: Device | None, facts: Facts) -> Decision
     defaults = policy.defaults
     if device is None:
         return _permit(policy, "no rule names a type without a device", default="implicit")
+    by_content = any(is_content_name(each.lun) for each in device.resources)  # no rule could have named it before
     if facts.seen_by and (device.resources or device.problem):
         nodes = ", ".join(sorted(facts.seen_by))
         why = f"no rule matches, and {nodes} {'sees' if len(facts.seen_by) == 1 else 'see'} it too"
@@ -251,7 +254,7 @@ def _by_default(policy: Policy, device: Device | None, facts: Facts) -> Decision
             return _permit(policy, why, default="multi_attached")
         trouble = _trouble(device, facts)
         fenced = isinstance(facts.seen_by, FencedNodes)
-        lease = (defaults.multi_attached is MultiAttached.LEASE or fenced) and not trouble
+        lease = (defaults.multi_attached is MultiAttached.LEASE or fenced or by_content) and not trouble
         why = f"no rule matches, and only fenced nodes see it too: {nodes}" if fenced else why
         if lease and facts.claimed_by:
             lease, why = False, f"no rule matches, and {min(facts.claimed_by)} has claimed it as its private disk"
@@ -275,14 +278,17 @@ def _by_default(policy: Policy, device: Device | None, facts: Facts) -> Decision
             errno=errno.EPERM,
             generation=policy.generation,
         )
-    if facts.unproven and defaults.multi_attached in (MultiAttached.REFUSE, MultiAttached.LEASE):
+    is_unproven = facts.unproven or facts.uncompared or by_content
+    if is_unproven and defaults.multi_attached in (MultiAttached.REFUSE, MultiAttached.LEASE):
         trouble = _trouble(device, facts)
+        if facts.uncompared and not trouble:
+            trouble = "no rule matches, and it is not compared with the disks of the other nodes yet"
         return Decision(
             PolicyVerdict.REFUSE if trouble else PolicyVerdict.LEASE,
             RuleMode.ENFORCE,
             trouble or "no rule matches, and it is not proven private",
             default="multi_attached",
-            errno=errno.EAGAIN if facts.pending else errno.EBUSY,
+            errno=errno.EAGAIN if facts.pending or facts.uncompared else errno.EBUSY,
             generation=policy.generation,
         )
     return _permit(policy, "no rule matches", default="implicit")

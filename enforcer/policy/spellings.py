@@ -22,7 +22,21 @@ from typing import NamedTuple
 WILDCARD = re.compile(r"[*?\[]")
 
 #: How the names of LUNs begin.
-LUNS = ("wwn-", "eui-", "nvme-", "scsi-", "virtio-", "disk-", "iscsi-", "rbd-", "dasd-", "drbd-", "node-", "given-")
+LUNS = (
+    "wwn-",
+    "eui-",
+    "nvme-",
+    "scsi-",
+    "virtio-",
+    "disk-",
+    "iscsi-",
+    "rbd-",
+    "dasd-",
+    "drbd-",
+    "node-",
+    "given-",
+    "content-",
+)
 #: How the names begin that a device can have (``Device.aliases``), but for names of the kernel.
 KINDS = (*LUNS, "dm:", "vg:", "lv:", "serial:", "partuuid:", "partlabel:", "/dev/")
 

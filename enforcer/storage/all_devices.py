@@ -6,7 +6,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from enforcer.model.resource import Device
-from enforcer.settings import Settings
+from enforcer.settings import Settings, StoreKind
+from enforcer.storage import content_names
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.given_names import find_names
 from enforcer.storage.identity import Identities
@@ -21,6 +22,8 @@ def all_devices(root: Path, settings: Settings) -> tuple[Device, ...]:
     keep = [paths.state_dir, paths.run_dir, paths.log_dir, settings.store.device]
     names = find_names(settings.disks.names, DiskAccess(root=root), node)
     identities = Identities(root, node=node, given=names)
+    if settings.store.kind is not StoreKind.SQLITE:
+        identities.names.by_content = content_names.read(paths.state_dir)
     try:
         identities.system = system_devices(identities, [path for path in keep if path]).reasons
         identities.learn_all()

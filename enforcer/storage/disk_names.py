@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Which LUN a device is that names one: what an administrator says, then what the hardware says.
+"""Which LUN a device is that names one: what an administrator says, then its content, then the hardware.
 
 Besides disks, these have a name of their own:
 
@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
@@ -31,6 +32,7 @@ class DiskNames:
     def __init__(self, root: Path, node: str, given: GivenNames | None) -> None:
         self._root, self._node, self._given = root, node, given
         self._same = SameNames(root)
+        self.by_content: Mapping[str, str] = {}  # the hardware's name of a disk -> the one that nodes have agreed on
 
     def look_again(self) -> None:
         """All disks are about to be looked at."""
@@ -54,6 +56,8 @@ class DiskNames:
             why = str(error)
             late = isinstance(error, sysfs.Late)
             return replace(found, problem=found.problem or why, unidentified=found.unidentified or why, late=late)
+        if not found.problem and (name := self.by_content.get(found.lun)):
+            return hardware.with_name(found, name, "its content, which another node has too")
         return hardware.refuse_unidentified(found)
 
     def _ask(self, layer: Layer) -> Hardware:

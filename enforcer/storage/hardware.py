@@ -123,11 +123,15 @@ def with_given_name(disk: Hardware, given: tuple[str, str] | None) -> Hardware:
     """
     if given is None or (disk.problem and not disk.unidentified):
         return disk
-    name, where = given
+    return with_name(disk, names.lun_name("given", given[0]), given[1])
+
+
+def with_name(disk: Hardware, lun: str, where: str) -> Hardware:
+    """Put a name before those of the hardware. ``where``: what it was made from, for people."""
     before = (disk.lun,) if disk.lun else ()
     return replace(
         disk,
-        lun=names.lun_name("given", name),
+        lun=lun,
         twin="" if names.is_node_only(disk.lun) else disk.lun,
         also=(*(each for each in before if not names.is_node_only(each)), *disk.also),
         problem="",

@@ -127,23 +127,23 @@ class Identities:
         self.root, self.volumes, self._memory = root, volumes, memory
         self.node = node or sysfs.read_text(f"{root}/proc/sys/kernel/hostname") or "unnamed"
         self.system: Mapping[DevNum, str] = system or {}
-        self._names, self._learns = DiskNames(root, self.node, given), given is not None
+        self.names, self._learns = DiskNames(root, self.node, given), given is not None
         self.passive: Callable[[str, DevNum], bool] = lambda *_: False  # the map of this name only carries that device
 
     def devices(self) -> tuple[DevNum, ...]:
         """The number of every block device there is now. Raises Unreadable if sysfs itself cannot be listed."""
-        self._names.look_again()
+        self.names.look_again()
         return sysfs.all_devices(self.root)
 
     def learn(self) -> bool:
         """Find out which disks have a given name. True if that has changed. Not for an event loop."""
-        return self._learns and self._names.learn()
+        return self._learns and self.names.learn()
 
     def learn_all(self) -> None:
         """The same for every disk that is there, before the first one is judged."""
         if self._learns:
             self.all()  # whoever is asked for is known to need a name
-            self._names.learn()
+            self.names.learn()
 
     def resolve(self, dev: DevNum) -> Device:
         """The device as it is now. Never raises: what cannot be resolved has ``problem`` set."""
@@ -219,7 +219,7 @@ class Identities:
 
     def _name(self, layer: Layer) -> hardware.Hardware:
         recalled = self._memory.recall(layer) if self._memory and names.is_multipath(layer.dm_uuid) else None
-        return recalled or self._names.of(layer)
+        return recalled or self.names.of(layer)
 
     def _describe(self, dev: DevNum, walk: _Walk) -> Device:
         found = self._resolve(dev, walk, ())

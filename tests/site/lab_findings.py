@@ -52,6 +52,8 @@ FAULTS = (
 # Only a running daemon words these.
 WORDED = (
     ("two-writers", f"IN USE ON TWO NODES: the system of node-2 lives on {LUN}, and it is leased here"),
+    ("disks-alike", "vdb is in use here, and so is a disk with the same content on node-2"),
+    ("disk-nameless", "vdb has neither an identity nor a UUID, so it is open, even if another node has it too"),
     (
         "lun-not-reserved",
         f"{LUN} is leased, but reservation in [lost] does not name it, so its failover waits for the watchdog",

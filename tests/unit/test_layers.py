@@ -131,6 +131,7 @@ FOLDERS = {
     "workflow": {
         "_evidence": set(),
         "_outdated": {"disks"},
+        "contents": set(),
         "disks": {"_evidence"},
         "inspection": set(),
         "leasing": {"_evidence", "disks", "reservations"},

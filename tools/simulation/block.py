@@ -151,6 +151,12 @@ class BlockLayer:
             self.machine.write(directory / "device/vendor", "LIO-ORG \n")
         return self.add(disk)
 
+    def add_virtio(self, lun: Lun, login: str, slot: int = 1, **attributes: str) -> Device:
+        """Add a virtio disk. Without a serial number, nothing but its content tells which LUN it is."""
+        disk = Device(f"vd{chr(ord('a') + slot)}", DevNum(254, 16 * slot), lun, login=login)
+        self.machine.plain(disk.name, str(disk.dev), f"pci0/virtio{slot}", size=f"{SECTORS}\n", **attributes)
+        return self.add(disk)
+
     def restore(self, disk: Device) -> Device:
         """Find a deleted disk again, as a new one. A scan may have done that already."""
         found = (each for each in self.disks() if each.lun is disk.lun and each.login == disk.login)

@@ -20,7 +20,7 @@ from enforcer.daemon.policies import tell_fstypes
 from enforcer.daemon.rounds.neighbours import recall
 from enforcer.kernel import abi
 from enforcer.settings import StoreKind, ViewKind
-from enforcer.storage import _unwatched_disk
+from enforcer.storage import _unwatched_disk, content_names
 from enforcer.storage.given_names import find_names
 from enforcer.storage.identity import Identities
 from enforcer.storage.map_memory import MapMemory
@@ -65,6 +65,8 @@ async def find_devices(base: Base, kernel: Gate, outdated: OutdatedStacks | None
     tell_fstypes(base.policy.now, kernel.tables)
     if devices.seen_unknown():  # or every disk of this node would be guarded until a lease store answers
         await recall(devices, base.seen_file)
+    if not devices.alone:  # a gate that has outlived the last daemon must not lose these names for a moment
+        devices.content_names = await asyncio.to_thread(content_names.read, base.settings.paths.state_dir)
     await asyncio.to_thread(devices.rescan)
     return devices, DiskNaming(devices, names)
 

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from shlex import quote
 
+from enforcer.model import disk_content
 from enforcer.model._fenced_nodes import FencedNodes
 from enforcer.model.findings import Finding, finding, some
 from enforcer.model.node_state import Guard, LunGuard, guards_of
@@ -22,7 +23,7 @@ from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.disks.other_names import GIVEN, VIRTIO
 
-_OF_HARDWARE = tuple(kind for kind in spellings.LUNS if kind not in ("node-", GIVEN))
+_OF_HARDWARE = tuple(kind for kind in spellings.LUNS if kind not in ("node-", GIVEN, disk_content.NAME))
 _MOST_GUESSES = 5  # each compares a name with all LUNs
 
 
@@ -94,6 +95,8 @@ def _luns_without_rule(policy: Policy, known: Sequence[Known]) -> Iterator[Findi
         if refuses and len(luns) == 1 and not lies_on_volumes(each.device):
             disks.setdefault(luns.pop(), []).append(each)
     for lun, there in sorted(disks.items()):
+        if disk_content.is_content_name(lun):
+            continue  # every default leases it
         if all(each.guarding.default == "multi_attached" and not has_rule(policy, each.device) for each in there):
             fate = "would be" if there[0].guarding.audit else "are"
             said = f"{lun} has no rule, and {some(sorted(there[0].facts.seen_by))} can see it too: uses {fate} refused"

@@ -29,6 +29,7 @@ from enforcer.workflow.requests._outdated_stage import refuse_outdated
 from enforcer.workflow.requests._shared_luks import SharedLuks
 from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.answer_in_time import AnswerInTime
+from enforcer.workflow.requests.compared_disks import ComparedDisks, Doubts
 from enforcer.workflow.requests.consent import Consent
 from enforcer.workflow.requests.cut_maps import CutMaps, refuse_dead_map
 from enforcer.workflow.requests.default_wait import DefaultWait
@@ -70,6 +71,7 @@ def _make_judge(
     replicas: ReplicaFlags,
     outdated: OutdatedWatch | None = None,
     inherit: Inherit | None,
+    doubts: Doubts | None,
 ) -> PoolJudge:
     """Join all stages. The unit tests of the workflow call this too, so that a new stage meets every old test."""
     settings, policy, recorder, disks = base.settings, base.policy, base.recorder, base.disks
@@ -90,6 +92,7 @@ def _make_judge(
         ReaderStage(leases, devices, disks, (of_volumes.use, agreement.reach), replicas),
         paths=PathStage(core.reservations, policy).admit,
         new_disks=NewDisks(devices, policy, base.store_state, inherit).wait,
+        compared_disks=ComparedDisks(devices, policy, base.store_state, doubts),
         cut_maps=CutMaps(base.run_dir).refuse,
         dead_maps=partial(refuse_dead_map, leases.gone),
         pods=pods,
@@ -123,6 +126,7 @@ async def wired(
     pools: PoolWatch | None = None,
     outdated: OutdatedWatch | None = None,
     inherit: Inherit | None,
+    doubts: Doubts | None,
 ) -> AsyncIterator[Judging]:
     """Stop the work for callers that still wait at the end. ``look_soon(dev)``: a device has come or changed."""
     policy, recorder = base.policy, base.recorder
@@ -140,6 +144,7 @@ async def wired(
         pools=pools or PoolWatch(devices, leases, base.disks, policy, base.store_state),
         replicas=replicas,
         inherit=inherit,
+        doubts=doubts,
         outdated=outdated,
     )
     letting_go = LettingGo(devices, leases, volumes.wishes)

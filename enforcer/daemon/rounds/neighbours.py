@@ -21,6 +21,7 @@ from enforcer.daemon.rounds._mark_names import MarkNames
 from enforcer.daemon.rounds._own_uses import OwnUses
 from enforcer.daemon.rounds.former_names import FormerNames
 from enforcer.linux import atomic_file
+from enforcer.model import disk_content
 from enforcer.model.disk_facts import CLAIMS, HOME, STATE, USE, Published, UnleasedUse, read, uses_in
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import TAKEN_OVER, HeldLease, NodeRecord
@@ -56,6 +57,18 @@ class Reports(Protocol):
     def hear(self, mine: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None: ...
 
 
+class Compares(Protocol):
+    """The part that compares disks by their content."""
+
+    async def refresh(self) -> None: ...
+
+    def listed(self, mine: Published) -> Published: ...
+
+    def added_to(self, mine: Published) -> Published: ...
+
+    async def settle(self, look: Telling, own: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None: ...
+
+
 @dataclass(frozen=True, slots=True)
 class _Sorted:
     """The records of one look. A store gives the same objects again for all that has not changed."""
@@ -83,7 +96,7 @@ class _Sorted:
 
 
 def _without_state(entries: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple([entry for entry in entries if not entry.startswith((STATE, USE, HOME, CLAIMS))])
+    return tuple([entry for entry in entries if not entry.startswith((STATE, USE, HOME, CLAIMS, disk_content.ENTRY))])
 
 
 class Neighbours:
@@ -108,6 +121,7 @@ class Neighbours:
         peer_uses: PeerUses | None = None,
         homes: Callable[[], frozenset[str]] = frozenset,
         claimant: Claims | None = None,
+        comparer: Compares | None = None,
     ) -> None:
         """``here``: this node's name. ``session()``: its session now, None for a store without sessions.
 
@@ -130,6 +144,7 @@ class Neighbours:
         self._peer_uses = peer_uses
         self._homes = homes
         self._claimant = claimant
+        self._comparer = comparer
         self._absences = store if isinstance(store, TellsAbsences) else None
         self._sorted = _Sorted()
         self._told_uses = frozenset[UnleasedUse]()
@@ -143,6 +158,7 @@ class Neighbours:
         """Tell the others what this node sees. False if they know it. Raises StoreUnavailable, LeaseLost."""
         mine, digest = await self._devices.publication.now(), self._policy.now.digest
         mine = self._claimant.listed(mine) if self._claimant else mine
+        mine = self._comparer.listed(mine) if self._comparer else mine
         state = await self._report.state(mine) if self._report else ""
         if self._mark_names is not None:
             mine = await self._mark_names.added_to(mine)
@@ -153,6 +169,7 @@ class Neighbours:
         if homes := self._homes():
             mine = replace(mine, homes=homes)
         mine = self._claimant.added_to(mine) if self._claimant else mine
+        mine = self._comparer.added_to(mine) if self._comparer else mine
         old, kept = self.old_maps(), self._kept.to_publish() if self._kept else {}
         wanted = (mine, old, kept, state, digest, self._session())  # the record hangs on the session
         if wanted == self._published:
@@ -177,9 +194,16 @@ class Neighbours:
         """The store may have lost what was published."""
         self._published = None
 
+    async def read_new_disks(self) -> None:
+        """Open those without an identity that no comparison concerns. It needs no store."""
+        if self._comparer:
+            await self._comparer.refresh()
+
     async def learn(self, now: Telling) -> bool:
         """What the others see and claim. True if what they see has changed. Raises StoreUnavailable."""
         changed = await self._learn_seen(now)
+        if self._comparer:  # first, or a claim would open a disk that another node has under another name
+            await self._comparer.settle(now, self._sorted.mine, self._sorted.others)
         if self._claimant:
             await self._claimant.settle(now, self._sorted.mine, self._sorted.others)
         return changed

@@ -76,6 +76,7 @@ class Reconciler:
                 await self._uncounted.find()
             if self._state.trouble:
                 self._covered.write_off()
+                await self._neighbours.read_new_disks()
             await self._leases.readers.keep_read_only()
             await self._leases.partitions.learn()
             if self._devices.seen_unknown():

@@ -10,6 +10,7 @@ from functools import partial
 from enforcer.cluster.store import TellsNearby
 from enforcer.daemon.backends import make_board
 from enforcer.daemon.claims.claimant import Claimant
+from enforcer.daemon.contents.comparer import Comparer
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
 from enforcer.daemon.leasing._disk_leases import DiskLeases
@@ -56,6 +57,7 @@ def wire(
     disk_leases: DiskLeases | None = None,
     homes: Callable[[], frozenset[str]] = frozenset,
     claimant: Claimant | None = None,
+    comparer: Comparer | None = None,
 ) -> Rounds:
     me, store, notice = base.me, base.store, base.recorder.notice
     devices, leases = core.devices, core.leases
@@ -92,6 +94,7 @@ def wire(
         peer_uses=peer_uses,
         homes=homes,
         claimant=claimant,
+        comparer=comparer,
     )
     nodes = NodeVerbs(me, store, notice)
     running = partial(running_pools, PoolReadings(base.disks, devices, base.policy), base.disks)
@@ -132,8 +135,8 @@ def wire(
             nodes.status,
             own_uses.status,
         ),
-        on_look=(partial(own_uses.inherit, me.boot_id), *([claimant.choose] if claimant else [])),
-        on_kernel_event=attribute.on_kernel_event,
+        on_look=(partial(own_uses.inherit, me.boot_id), *(each.choose for each in (comparer, claimant) if each)),
+        on_kernel_event=(*attribute.on_kernel_event, *([comparer.hear] if comparer else [])),
         loops=(*attribute.loops, *absent.loops),
         on_stop=(neighbours.withdraw_uses, *attribute.on_stop),
         # With CSI only the holder sees a disk, so in Kubernetes no missing report proves that it is local.

@@ -83,6 +83,7 @@ class Devices:
         """
         self.table = GuardTable(tables, policy, deadline=deadline, outdated=outdated)
         self.catalogue = Catalogue()
+        self._identities = identities
         self.known = self.catalogue.known
         self.copies = Copies(self.catalogue, policy)
         self.new_maps = NewMaps()
@@ -95,6 +96,15 @@ class Devices:
         swap = GuardedSwap(self.table.guards, run_dir)
         self.scanner = Scanner(self.catalogue, self.classifier, tables, identities, system, swap)
         self.entries = LeaseEntries(self.catalogue, self.classifier, self.table, self.other_nodes)
+
+    @property
+    def content_names(self) -> Mapping[str, str]:
+        """The names that disks have by their content, by those of their hardware. A change shows at the next look."""
+        return self._identities.names.by_content
+
+    @content_names.setter
+    def content_names(self, names: Mapping[str, str]) -> None:
+        self._identities.names.by_content = names
 
     def remember(self, known: Known) -> None:
         self.catalogue.remember(known)

@@ -26,6 +26,7 @@ import re
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
+from enforcer.model.disk_content import is_content_name
 from enforcer.model.disk_facts import MOST_MODEL, DiskFacts, Published
 from enforcer.model.resource import GIVE_A_NAME, Device, ResourceId
 from enforcer.storage.constants import shipped_with
@@ -143,9 +144,9 @@ def _model(lun: str, disk: Device) -> str:
     """The model, if it tells disks apart.
 
     A hypervisor shows any disk under its own model, also one that the other node reaches directly. And nodes may reach
-    a disk that an administrator has named in different ways.
+    a disk that is named by an administrator, or by its content, in different ways.
     """
-    if lun.startswith(GIVEN) or _EMULATED.search(disk.model):
+    if lun.startswith(GIVEN) or is_content_name(lun) or _EMULATED.search(disk.model):
         return ""
     return sanitise(disk.model).replace(":", "%3A")[:MOST_MODEL]
 

@@ -4,9 +4,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
+from typing import NamedTuple
 
 from enforcer.model._fenced_nodes import FencedNodes
 from enforcer.model.disk_claims import Claim, Claims
+from enforcer.model.disk_content import is_content_name
 from enforcer.model.resource import Device
 from enforcer.policy.engine import Facts
 from enforcer.storage.names import is_node_only
@@ -15,7 +18,21 @@ from enforcer.workflow.disks.other_names import DRBD, OtherNames
 
 def can_be_claimed(lun: str) -> bool:
     """Tell whether a name is that of a disk which other nodes may have. A volume of DRBD follows its disk."""
-    return not (is_node_only(lun) or lun.startswith(DRBD))
+    return not (is_node_only(lun) or lun.startswith(DRBD) or is_content_name(lun))
+
+
+class Compared(NamedTuple):
+    """How far the disks of this node have been compared with those of the others, by their content."""
+
+    nameless: frozenset[str]  # the disks without an identity that have been noticed; a further one must wait
+    waiting: frozenset[str]
+
+    def waits(self, lun: str) -> bool:
+        return lun in self.waiting or (is_node_only(lun) and lun not in self.nameless)
+
+    def differences(self, before: Compared) -> frozenset[str]:
+        """Name the LUNs that must be judged again."""
+        return (self.nameless ^ before.nameless) | (self.waiting ^ before.waiting)
 
 
 class OtherNodes:
@@ -28,6 +45,7 @@ class OtherNodes:
         self.names = OtherNames()
         self.alone = alone
         self.claims: Claims | None = None  # None where no disk needs a claim, as on a node that is alone
+        self.compared: Compared | None = None  # likewise
 
     def learn(self, seen: Mapping[str, frozenset[str]], names: OtherNames) -> None:
         """Replace what is known. The caller judges the devices again."""
@@ -55,6 +73,11 @@ class OtherNodes:
 
     def facts(self, device: Device, unresolved: str) -> Facts:
         """What the policy has to know of a device. ``unresolved``: why part of its use cannot be told."""
+        facts = self._with_claims(device, unresolved)
+        waits = self.compared is not None and any(self.compared.waits(r.lun) for r in device.resources)
+        return replace(facts, uncompared=True) if waits else facts
+
+    def _with_claims(self, device: Device, unresolved: str) -> Facts:
         seen_by, claims = self.seen_by(device), self.claims
         own = [r for r in device.resources if r not in device.former] or device.resources
         luns = [r.lun for r in own if r.lun not in claims.private and can_be_claimed(r.lun)] if claims else []

@@ -16,12 +16,15 @@ from enforcer.model.intent import Effect, Verdict
 from enforcer.workflow.requests import self_test
 from enforcer.workflow.requests._early_reads import EarlyReads
 from enforcer.workflow.requests.agreement import Agreement
+from enforcer.workflow.requests.compared_disks import ComparedDisks
 from enforcer.workflow.requests.lease_mode import LeaseMode
 from enforcer.workflow.requests.partition_stage import PartitionStage
 from enforcer.workflow.requests.policy_stage import PolicyStage
 from enforcer.workflow.requests.reader_stage import ReaderStage
 from enforcer.workflow.requests.request import GO_ON, Request, Stage
 from enforcer.workflow.requests.resolver import Resolver
+
+_MOST_COPIES = 3  # that one caller waits for, one after the other
 
 
 async def _go_on(_request: Request) -> None:
@@ -68,6 +71,7 @@ class Judge:
         readers: ReaderStage | None = None,
         *,
         new_disks: Stage,
+        compared_disks: ComparedDisks,
         paths: Stage = _go_on,
         cut_maps: Stage = _go_on,
         pods: PodStages | None = None,
@@ -82,9 +86,14 @@ class Judge:
         self._resolver = resolver
         self._early = early
         self._outdated = outdated
+        self._compared_disks = compared_disks
 
         async def lease(request: Request) -> Verdict:
             return await volumes.use(request) or await agreement.reach(request)
+
+        async def find_again(request: Request) -> Verdict | None:
+            request.forget_found()
+            return await resolver.find(request) or await volumes.recognise(request) or await pods.recognise(request)
 
         # The keys are those of the record's latency_us. The words name a stage's step, with {} for the device.
         stages: dict[str, tuple[tuple[Stage, str], ...]] = {
@@ -115,6 +124,8 @@ class Judge:
             "policy": (
                 # Is it a disk without a rule, of which nobody knows yet whether it is private?
                 (new_disks, "the other nodes' word on {}, which is new"),
+                # Has another node a disk with the same UUID, which may be this one?
+                (partial(compared_disks.wait, find_again), "the comparison of {} with the disks of other nodes"),
                 # What does the policy say?
                 (policy.decide, "the policy"),
                 # Would it use a stack that has missed another node's writes? A grant is checked again
@@ -163,12 +174,23 @@ class Judge:
         """Ask one stage after the other. Raises what a stage raises; ``answer_in_time.py`` has an answer for that."""
         verdict = None
         try:
-            verdict = await self._first_verdict(request)
+            verdict = await self._last_verdict(request)
             return verdict
         finally:
             # Without a verdict, the kernel decides.
             if request.found.reload is not None and (verdict is None or verdict.effect is not Effect.REFUSE):
                 self._resolver.let_load(request)
+
+    async def _last_verdict(self, request: Request) -> Verdict:
+        """Begin anew if the disk that another node holds turns out to be only a copy of this one."""
+        for _ in range(_MOST_COPIES):
+            verdict = await self._first_verdict(request)
+            if not verdict.blocking or verdict.effect is not Effect.REFUSE:
+                return verdict
+            if refusal := await self._compared_disks.unless_copy(request, verdict):
+                return refusal
+            request.forget_found()
+        return await self._first_verdict(request)
 
     async def _first_verdict(self, request: Request) -> Verdict:
         steps = request.steps

@@ -49,7 +49,7 @@ def test_each_code_has_a_first_line_that_fits_and_promises_no_more_when_it_is_ac
     plain = headline.of_answer(status(finding(code)))
     accepted = headline.of_answer(status(finding(code), accept=[code]))
     assert plain.verdict == CODES[code].verdict and len(str(plain)) <= 80
-    is_chore = plain.verdict == "Protected, but" and CODES[code].severity == "warning"
+    is_chore = plain.verdict == "Protected, but" and CODES[code].severity != "critical"
     assert accepted.verdict == ("Protected" if is_chore else plain.verdict)
     beside = headline.of_answer(status(finding(code), finding("partly-audit"), finding("lease-kept")))
     assert len(str(beside)) <= 80 and not str(beside).startswith("Protected")

@@ -37,6 +37,7 @@ _PLAIN = ("bool", "int", "float", "str", "Eviction")
 _ONLY_WITH = {  # collaborators that the other stores do not need
     "LeaseClient.multi_attached": {StoreKind.SQLITE},
     "Neighbours.claimant": {*StoreKind} - {StoreKind.SQLITE},
+    "Neighbours.comparer": {*StoreKind} - {StoreKind.SQLITE},
     "Neighbours.initiators": {StoreKind.ETCD, StoreKind.SANLOCK},
     "PodStages.join": {StoreKind.KUBERNETES},
     "PodStages.load": {StoreKind.KUBERNETES},

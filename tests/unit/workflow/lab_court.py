@@ -157,6 +157,7 @@ class Court:
             pools=self.watch,
             replicas=self.replicas,
             inherit=None,
+            doubts=None,
         )
 
     def rules(self, *rules: Rule, **defaults: Any) -> None:

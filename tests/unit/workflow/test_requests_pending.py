@@ -54,9 +54,9 @@ class Kernel:
         stage: Any = SimpleNamespace(
             judge=None, find=self.find, pass_carrier=None, decide=None, possible=None, reach=None, choose=None
         )
-        stage.await_path = None
+        stage.await_path, stage.wait = None, self.find
         nothing = Preparation(policy, stage, self.find, stage)
-        stages = Judge(stage, stage, stage, stage, stage, VolumeStages(), new_disks=stage)
+        stages = Judge(stage, stage, stage, stage, stage, VolumeStages(), new_disks=stage, compared_disks=stage)
         judge = AnswerInTime(stages, nothing, policy, devices, "etcd")
         tables: Any = SimpleNamespace(asks=self.table)
         leases: Any = SimpleNamespace(permit_over=self.over.append)

@@ -39,7 +39,7 @@ class Bare(Cluster):
     def __init__(self, kernel: str) -> None:
         ext4 = (Made("ext4"),)
         self.named = SharedDisk("named", 64 << 20, wwn=WWN + 100, nodes=NOBODY, filesystems=ext4)
-        self.nameless = SharedDisk("nameless", 48 << 20, wwn=WWN + 101, nodes=NOBODY, filesystems=ext4)
+        self.nameless = SharedDisk("nameless", 48 << 20, wwn=WWN + 101, nodes=NOBODY)  # blank, so no UUID names it
         policy = POLICY.replace("[[rule]]", RULE.format(device="given-db") + "[[rule]]", 1)
         super().__init__(kernel, policy=policy, disks=(self.named, self.nameless))
         for node in self.nodes:

@@ -1,0 +1,296 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Compares this node's disks with those of the others, in the rounds, and gives the results to the devices."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from enforcer.cluster.store import Telling
+from enforcer.daemon.contents.own_disks import OwnDisks
+from enforcer.daemon.contents.stored import RecordFile
+from enforcer.daemon.contents.tracked_disks import SELDOM_S, Tracked, TrackedDisks
+from enforcer.kernel.abi import EventKind
+from enforcer.kernel.events import KernelEvent
+from enforcer.model.clock import boot_ns
+from enforcer.model.deadlines import ROUND_S, SECOND_NS
+from enforcer.model.disk_content import Content, contents_in
+from enforcer.model.disk_facts import ANY_LUN, Published
+from enforcer.model.findings import Finding, finding, some
+from enforcer.model.lease import TAKEN_OVER, NodeRecord
+from enforcer.model.resource import Device, DevNum
+from enforcer.storage.names import is_node_only
+from enforcer.workflow.contents.compared_disk import ComparedDisk, Peer, Record
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.other_nodes import Compared
+from enforcer.workflow.leasing.store_state import StoreState
+from enforcer.workflow.requests.compared_disks import Doubt
+
+log = logging.getLogger(__name__)
+_RECENT_S = 2 * ROUND_S  # shorter than any session, so no other node has taken this one for silent since
+_QUICK_S = 0.3  # between two rounds, while questions and answers go to and fro
+_WRITE_S = 0.5  # then the round goes on beside the write
+
+
+class Comparer:
+    """A round calls :meth:`choose`, publishes what :meth:`added_to` returns, looks again, and calls :meth:`settle`."""
+
+    def __init__(
+        self,
+        here: str,
+        devices: Devices,
+        own: OwnDisks,
+        tracked: TrackedDisks,
+        file: RecordFile,
+        store: StoreState,
+        *,
+        nearby: bool,
+    ) -> None:
+        """``nearby``: the store tells only of the nodes that list a name of this one."""
+        self._here, self._devices, self._own, self._tracked = here, devices, own, tracked
+        self._file, self._store, self._nearby = file, store, nearby
+        self._turn = asyncio.Lock()
+        self._told: dict[str, tuple[tuple[str, ...], list[Content]]] = {}  # by node: its entries, and those read
+        self._peers: list[Peer] = []
+        self._leased = frozenset[str]()
+        self._guarded: dict[str, str] = {}  # the names under which an earlier round has guarded the disks
+        self._looked_s: dict[str, float] = {}  # by name: when the last look with it began
+        self._began_s = self._quick_until_s = -math.inf
+        self._dialogue: object = None
+        self._on_disk: list[Record] | None = None
+        self._writing: asyncio.Task[None] | None = None
+        self._trouble = ""
+
+    async def refresh(self) -> None:
+        """Read the disks that are new, and guard those that must wait. It needs no store."""
+        await self._tracked.look()
+        await self._tracked.read([each for each in self._tracked.all.values() if not each.is_read])
+        await self._apply()
+
+    def hear(self, event: KernelEvent) -> None:
+        """Note the uses of this node. After one, a disk may have other UUIDs."""
+        each = self._tracked.note_use(event.dev) if event.kind in (EventKind.USE_BEGIN, EventKind.USE_END) else None
+        if each and event.kind is EventKind.USE_END and (not each.own.world_wide or not each.told or self._is_mixed()):
+            each.is_due = True
+            if not (each.told or each.left_out or each.own.world_wide):
+                self._store.hurry()  # a new filesystem is open on the other nodes until they hear of it
+
+    def _is_mixed(self) -> bool:
+        """Tell whether a disk with a WWN may have to be compared. On a plain SAN, none is."""
+        return self._nearby or not all(each.content.world_wide for each in self._peers)
+
+    async def choose(self, look: Telling) -> None:
+        """Read what the other nodes ask for, or have answered. Raises StoreUnavailable."""
+        self._began_s = _now_s()
+        await self._tracked.look()
+        if self._tracked.all:
+            await self._hear(look, [each for each in await look.nodes() if each.holder.node != self._here])
+            if due := [each for each in self._tracked.all.values() if self._is_due(each)]:
+                await self._tracked.read(due)
+                self._tell_disks()
+        await self._apply()
+
+    def _is_due(self, each: Tracked) -> bool:
+        disk, is_old = each.told, _now_s() >= each.read_s + SELDOM_S
+        if each.has_failed:
+            return is_old and (not each.own.world_wide or self._is_mixed())
+        if each.is_due or (is_old and self._nearby and is_node_only(each.own.lun) and not (disk and disk.peers)):
+            return True  # there no node tells of the UUIDs that it has written
+        if disk is None:
+            return False
+        return disk.wants_reading(also_if_stuck=is_old) or (disk.is_alike and self._tracked.is_written(each))
+
+    def listed(self, mine: Published) -> Published:
+        """Add the names by which a node with the same UUIDs finds this one."""
+        names = {disk.content().uuid_name for _, disk in self._disks() if disk.record.uuids} if self._nearby else ()
+        return replace(mine, former=mine.former.union(names)) if names else mine
+
+    def added_to(self, mine: Published) -> Published:
+        """Add the entries. ``mine`` must have the LUNs that are used without a lease."""
+        unleased, kept = mine.unleased or frozenset(), {(x.id, x.name) for x in self._on_disk or ()}
+        for each, disk in self._disks():
+            record = disk.record
+            is_guarded = self._guarded.get(each.own.lun) == record.name and (record.id, record.name) in kept
+            if record.claimed and is_guarded and unleased.isdisjoint((ANY_LUN, record.name)):
+                disk.record = replace(record, claimed=False)
+        entries = frozenset(disk.content().entry() for _, disk in self._disks())
+        return replace(mine, contents=entries) if entries else mine
+
+    async def settle(self, look: Telling, own: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None:
+        """Decide by a look after the publication. Raises StoreUnavailable."""
+        self._guarded = {**self._devices.content_names}
+        if self._tracked.all:
+            await self._hear(look, others)
+            published = {x.disk: x for record in own if record.live for x in contents_in(record.luns)}
+            members = {each.holder.node for each in others}
+            for _, disk in self._disks():
+                if (content := published.get(disk.content().disk)) and content.name == disk.record.name:
+                    disk.settle(content, members, self._leased)
+                    self._looked_s[content.name] = self._began_s
+        self._tracked.end_absent_claims()
+        await self._apply()
+        self._keep_pace()
+
+    async def _hear(self, look: Telling, others: Sequence[NodeRecord]) -> None:
+        before, self._told = self._told, {}
+        for record in sorted(others, key=lambda each: each.live):  # what a live session says is newer
+            node, last = record.holder.node, before.get(record.holder.node)
+            if last and (record.luns_unknown or record.luns is last[0]):
+                self._told[node] = last
+            elif record.luns:
+                self._told[node] = record.luns, contents_in(record.luns)
+        live = {each.holder.node for each in others if each.live and each.luns}
+        known = {each.content.uuids for each in self._peers}
+        self._peers = [Peer(node, node in live, x) for node, (_, contents) in self._told.items() for x in contents]
+        new = [each.content for each in self._peers if each.content.uuids not in known]
+        for each in self._tracked.all.values() if new else ():
+            is_late = not each.own.world_wide or not all(content.world_wide for content in new)
+            each.is_due |= is_late and not each.left_out  # that node may have formatted this disk
+        leased = frozenset[str]()
+        is_named_alone = not {*self._devices.content_names.values()} <= {each.content.name for each in self._peers}
+        if is_named_alone or any(each.content.name and not each.live for each in self._peers):
+            leases = (each for each in await look.leases() if each.liveness not in TAKEN_OVER)
+            leased = frozenset(x.lease.resource.lun for x in leases if x.lease.holder.node != self._here)
+        self._leased = leased
+        self._tell_disks()
+
+    def _tell_disks(self) -> None:
+        for each, disk in self._disks():
+            is_needed = bool(self._peers) or not disk.is_private
+            disk.hear(self._peers, self._leased, is_used=is_needed and self._own.is_used(each.own))
+
+    def _disks(self) -> Iterator[tuple[Tracked, ComparedDisk]]:
+        return ((each, each.told) for each in self._tracked.all.values() if each.told)
+
+    def _keep_pace(self) -> None:
+        """Have the next round soon, while a comparison gets on."""
+        talking = [x for _, x in self._disks() if x.is_asking or x.in_the_way or x.content().answers or _withdraws(x)]
+        dialogue = [(disk.content(), disk.peers) for disk in talking]
+        if dialogue != self._dialogue:
+            self._dialogue, self._quick_until_s = dialogue, _now_s() + ROUND_S + 1
+        if talking and _now_s() < self._quick_until_s:
+            asyncio.get_running_loop().call_later(_QUICK_S, self._store.hurry)
+
+    async def _apply(self) -> None:
+        """Guard the disks that must wait, and give them their names. A disk waits while its name changes."""
+        async with self._turn:
+            devices, names = self._devices, self._tracked.names()
+            waiting = frozenset(lun for lun, each in self._tracked.all.items() if _must_wait(each))
+            nameless = self._own.nameless
+            if renamed := {lun for lun, _ in names.items() ^ devices.content_names.items()}:
+                await self._guard(Compared(nameless, waiting | renamed))
+                devices.content_names = names
+                for lun in sorted(renamed):
+                    log.info("%s has %s", lun, f"the name {names[lun]}" if lun in names else "no content name any more")
+                    await devices.look_at(devices.catalogue.numbers_on(lun))
+            await self._guard(Compared(nameless, waiting))
+            await devices.judge_again(self._with_old_names())
+        await self._write_soon()
+
+    async def _guard(self, now: Compared) -> None:
+        devices = self._devices
+        before, devices.other_nodes.compared = devices.other_nodes.compared, now
+        changed = now.differences(before) if before else now.waiting
+        await devices.judge_again({dev: None for lun in changed for dev in devices.catalogue.numbers_on(lun)})
+
+    def _with_old_names(self) -> list[DevNum]:
+        """A device keeps the resources with which a use began, and nothing else tells of the end of that use."""
+        disks = (each for each in self._tracked.all.values() if not each.own.world_wide or self._is_mixed())
+        known = filter(None, (self._devices.known.get(dev) for each in disks for dev in each.own.devices))
+        old = (x.device.dev for x in known if x.found and not {*x.own.resources} <= {*x.found.resources})
+        return [dev for dev in old if not self._devices.uses.in_use(dev)]
+
+    async def _write_soon(self) -> None:
+        """Write in a thread, one write at a time. A slow disk delays neither verdicts nor rounds."""
+        if (self._writing is None or self._writing.done()) and (records := self._tracked.records()) != self._on_disk:
+            self._writing = asyncio.create_task(self._write(records))
+            await asyncio.wait({self._writing}, timeout=_WRITE_S)
+
+    async def _write(self, records: list[Record]) -> None:
+        try:
+            await asyncio.to_thread(self._file.write, records)
+            self._on_disk, self._trouble = records, ""
+        except OSError as error:
+            if str(error) != self._trouble:
+                log.error("the next enforcerd will not know which disks without an identity are shared: %s", error)
+            self._trouble = str(error)
+
+    async def doubt(self, device: Device) -> Doubt | None:
+        """See :class:`Doubts`."""
+        if self._devices.facts(device, "").uncompared:
+            await self.refresh()
+        for each in self._below(device):
+            if each.told and each.replaces_private and not self._store.adopted:
+                each.told.record = replace(each.told.record, claimed=True)  # the boot cannot wait for the store
+                await self._apply()
+            if doubt := self._doubt_of(each):
+                return doubt
+        return None
+
+    def compare_again(self, device: Device) -> bool:
+        """See :class:`Doubts`. A disk that has followed another node's writes is compared too, but nobody waits."""
+        named = [(each, each.told) for each in self._below(device) if each.told and each.told.record.name]
+        for each, disk in named:
+            if not disk.record.followed or _now_s() >= each.read_s + SELDOM_S:
+                disk.doubt()
+        return any(not disk.record.followed for _, disk in named)
+
+    def is_comparing(self, device: Device) -> bool:
+        """See :class:`Doubts`."""
+        is_renaming = self._turn.locked() or self._tracked.names() != self._devices.content_names
+        return is_renaming or any(each.told and each.told.is_asking for each in self._below(device))
+
+    def _below(self, device: Device) -> list[Tracked]:
+        bottom = {device.dev, *device.below}
+        return [each for each in self._tracked.all.values() if not bottom.isdisjoint(each.own.devices)]
+
+    def _doubt_of(self, each: Tracked) -> Doubt | None:
+        disk, name = each.told, each.own.name
+        if disk and disk.in_the_way:
+            peer = min(disk.in_the_way, key=lambda x: x.live)
+            return Doubt(name, node=peer.node, is_silent=not peer.live)
+        if _must_wait(each):
+            return Doubt(name, is_unread=not each.is_read)
+        if disk and disk.record.name and _now_s() > self._looked_s.get(disk.record.name, -math.inf) + _RECENT_S:
+            return Doubt(name, has_name=True)
+        return None
+
+    def findings(self) -> list[Finding]:
+        """Name the disks that no comparison can protect."""
+        tracked = self._tracked
+        blank = [x for x in tracked.all.values() if x.is_read and not (x.told or x.left_out)]
+        found = [
+            finding("disk-nameless", x.name, f"{x.name} has {what}, so it is open, even if another node has it too")
+            for disks, what in (
+                ([x.own for x in blank if not x.has_failed], "neither an identity nor a UUID"),
+                ([x.own for x in blank if x.has_failed], "no identity, and cannot be read"),
+                (tracked.without_room, "no room in the store"),
+            )
+            for x in disks
+            if is_node_only(x.lun)
+        ]
+        for each, disk in self._disks():
+            if nodes := disk.used_twice:
+                said = f"{each.own.name} is in use here, and so is a disk with the same content on {some(nodes)}"
+                found.append(finding("disks-alike", each.own.name, said))
+        return found
+
+
+def _must_wait(each: Tracked) -> bool:
+    """The claim of its hardware's name makes a new disk wait for a round. One without such a name has only this."""
+    disk = each.told
+    if disk is None:
+        return is_node_only(each.own.lun) and not each.is_read
+    record = disk.record
+    return not (record.name or record.claimed) and (record.contested or is_node_only(each.own.lun))
+
+
+def _withdraws(disk: ComparedDisk) -> bool:
+    return disk.record.claimed and bool(disk.record.name)
+
+
+def _now_s() -> float:
+    return boot_ns() / SECOND_NS

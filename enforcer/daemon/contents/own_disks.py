@@ -1,0 +1,161 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Chooses the disks of this node that are compared by their content, and reads them."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+from functools import partial
+
+from enforcer.model.disk_content import is_content_name
+from enforcer.model.resource import Device, DevNum, UseKind
+from enforcer.policy.match import Answer, match_device, rules_about_device
+from enforcer.policy.rules import Rule, RuleMode
+from enforcer.storage import sysfs
+from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.fingerprints import Fingerprint, read_fingerprint
+from enforcer.storage.lvm.tables import is_internal
+from enforcer.storage.names import is_node_only
+from enforcer.storage.paths import readable
+from enforcer.storage.read_only import is_read_only
+from enforcer.storage.write_counts import WriteCounts
+from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.known import Known
+from enforcer.workflow.disks.other_names import DRBD, GIVEN
+from enforcer.workflow.disks.use_counts import Uses
+from enforcer.workflow.portions import in_portions
+
+_WORLD_WIDE = ("wwn-", "eui-", "nvme-uuid.", "rbd-", "dasd-")
+_READ = Patience(20.0)
+
+
+@dataclass(frozen=True, slots=True)
+class OwnDisk:
+    """A whole disk."""
+
+    lun: str  # as its hardware names it
+    paths: tuple[Device, ...]
+    devices: frozenset[DevNum]  # the paths, and all that stands on them
+    below_drbd: bool
+    place: str = ""  # these two only without an identity
+    generation: object = None
+
+    @property
+    def name(self) -> str:
+        return self.paths[0].name
+
+    @property
+    def world_wide(self) -> bool:
+        return self.lun.startswith(_WORLD_WIDE) and not self.paths[0].unidentified
+
+
+class OwnDisks:
+    """All methods run on the daemon's loop."""
+
+    def __init__(self, devices: Devices, policy: CurrentPolicy, uses: Uses, disks: DiskAccess) -> None:
+        self._devices, self._policy, self._uses, self._disks = devices, policy, uses, disks
+        self._made_of: object = None
+        self._read_only: list[DevNum] = []
+        self.all: dict[str, OwnDisk] = {}
+        self.nameless = frozenset[str]()  # all names that only this node has, also of the disks that are left out
+        self.present = frozenset[str]()  # likewise, as the hardware names them
+
+    async def look(self, named: Collection[str]) -> None:
+        """Choose again if a device or its rule has changed. ``named``: the LUNs that have a content name."""
+        catalogue, is_ro = self._devices.catalogue, partial(is_read_only, self._disks.root)
+        made_of = catalogue.changes, catalogue.judgements, self._policy.now.generation, named
+        if made_of == self._made_of and all(map(is_ro, self._read_only)):
+            return
+        paths, nameless, gone = dict[str, list[Known]](), set[str](), self._devices.classifier.gone
+        async for known in in_portions(catalogue.known.values()):
+            nameless.update(each.lun for each in known.device.resources if is_node_only(each.lun))
+            found = known.found
+            if found and found.resources and not found.below and found.dev not in gone:
+                paths.setdefault(_hardware_name(found), []).append(known)
+        chosen = [x async for lun in in_portions(paths) for x in self._chosen(lun, paths[lun], lun in named)]
+        self._read_only = [x.paths[0].dev for x in chosen if x.lun not in named and is_ro(x.paths[0].dev)]
+        self.all = {each.lun: each for each in chosen if each.paths[0].dev not in self._read_only}
+        self.nameless, self.present, self._made_of = frozenset(nameless), frozenset(paths), made_of
+
+    def _chosen(self, lun: str, paths: list[Known], has_name: bool) -> Iterator[OwnDisk]:
+        """Leave out the system's disks, and those of which an administrator has spoken."""
+        disks = tuple(each.found for each in paths if each.found and each.found.size_bytes)
+        if not disks or lun.startswith((GIVEN, DRBD)) or (not has_name and all(each.problem for each in disks)):
+            return
+        if self._has_rule(disks[0], has_name) or self._is_removable(disks[0]):
+            return  # most LUNs of a large node end here
+        stack = [*disks, *(each for disk in disks for each in self._devices.above(disk.dev))]
+        known = (x.device for x in map(self._devices.known.get, (each.dev for each in stack)) if x)
+        if any((each.system and not has_name) or self._has_rule(each, has_name) for each in known):
+            return
+        below_drbd = any(each.name.startswith("drbd") for each in stack)
+        place = self._place(disks[0]) if is_node_only(lun) else ("", None)
+        yield OwnDisk(lun, disks, frozenset(each.dev for each in stack), below_drbd, *place)
+
+    def _has_rule(self, device: Device, has_name: bool) -> bool:
+        """A rule for all disks says nothing of this one. And a rule that leases a disk needs the name that it has."""
+        for rule in rules_about_device(self._policy.now, device):
+            fits = match_device(rule, device)
+            if fits is not Answer.NO and (rule.multi_attached is False or (_names_disks(rule) and not has_name)):
+                return True
+            if fits is Answer.YES and UseKind.MOUNT in rule.on and not rule.is_narrow:
+                return rule.mode is RuleMode.OFF
+        return False
+
+    def _is_removable(self, disk: Device) -> bool:
+        """A reading would start the motor of a drive, and the kernel does not tell of its next medium."""
+        try:
+            return sysfs.read_text(f"{sysfs.link_of(self._disks.root, disk.dev)}/removable") == "1"
+        except sysfs.Unreadable:
+            return False
+
+    def _place(self, disk: Device) -> tuple[str, object]:
+        try:
+            generation = sysfs.generation(self._disks.root, disk.dev)
+        except sysfs.Unreadable:
+            generation = None
+        path = generation[0].partition("/sys/devices/")[2] if generation else disk.name
+        slot = path if path.startswith("virtual/") else path.removesuffix(disk.name)  # a boot may name it otherwise
+        return f"{slot} {disk.size_bytes}", generation
+
+    def is_used(self, disk: OwnDisk) -> bool:
+        """Tell whether something may write to it. An idle volume does not, but a thin pool or a mirror does."""
+        known = filter(None, map(self._devices.known.get, disk.devices))
+        used = (x.device for x in known if x.device.in_use or self._uses.permitted(x.device.dev) > 0)
+        return any(is_internal(each) or not self._is_mapped(each) for each in used)
+
+    def written(self, disk: OwnDisk) -> int | None:
+        """Count the sectors that this node has changed on it. None if that cannot be told."""
+        counts = [WriteCounts(self._disks.root).of(path.dev) for path in disk.paths]
+        return None if None in counts else sum(filter(None, counts))
+
+    def _is_mapped(self, device: Device) -> bool:
+        above = {each.dev: each for each in self._devices.above(device.dev)}
+        return any(each.name.startswith("dm-") and above.keys().isdisjoint(each.below) for each in above.values())
+
+    async def read(self, disk: OwnDisk) -> Fingerprint:
+        """Read it by the first path that works. No map is opened, because that would keep it from being removed.
+
+        Raises OSError, also TimeoutError.
+        """
+        for path in disk.paths[:-1]:
+            try:
+                return await self._disks.ask(_READ, path.dev, partial(self._read, path))
+            except OSError:
+                continue
+        return await self._disks.ask(_READ, disk.paths[-1].dev, partial(self._read, disk.paths[-1]))
+
+    def _read(self, path: Device) -> Fingerprint:
+        with readable(self._disks, path.dev, os.O_RDONLY | os.O_DIRECT) as disk:
+            return read_fingerprint(disk.read, path.size_bytes)
+
+
+def _hardware_name(disk: Device) -> str:
+    lun = disk.resources[0].lun
+    return disk.renamed[0][1] if is_content_name(lun) else lun
+
+
+def _names_disks(rule: Rule) -> bool:
+    return any(mask.removeprefix("/dev/").strip("*?") for mask in rule.match.device)

@@ -1,0 +1,175 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Keeps each compared disk together with its record and its last reading, and reads it when that is due."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import os
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+
+from enforcer.daemon.contents.own_disks import OwnDisk, OwnDisks
+from enforcer.model.clock import boot_ns
+from enforcer.model.deadlines import SECOND_NS
+from enforcer.model.disk_content import short_hash
+from enforcer.model.resource import DevNum
+from enforcer.storage.fingerprints import Fingerprint
+from enforcer.storage.names import is_node_only
+from enforcer.workflow.contents.compared_disk import ComparedDisk, Record
+
+log = logging.getLogger(__name__)
+SELDOM_S = 30.0  # between two readings that may well be in vain
+MOST_DISKS = 64  # the store has little room for each node
+_MOST_WORLD_WIDE = 32
+_READ_S = 1.0  # then the round goes on beside the reading
+
+
+def word() -> str:
+    return os.urandom(6).hex()
+
+
+@dataclass(slots=True)
+class Tracked:
+    """``compared`` is None until a disk without an identity has been read, because only that finds its record."""
+
+    own: OwnDisk
+    compared: ComparedDisk | None = None
+    is_read: bool = False  # or it cannot be
+    is_due: bool = True
+    has_failed: bool = False
+    left_out: bool = False
+    touched: bool = False  # this node has used it since the last reading began
+    replaces_private: bool = False  # it has other UUIDs than the private disk that was in its place
+    written: int | None = None  # sectors, when the last reading began
+    read_s: float = -math.inf
+    reading: asyncio.Task[None] | None = None
+
+    @property
+    def told(self) -> ComparedDisk | None:
+        """Its comparison, if other nodes are to hear of it."""
+        disk = self.compared
+        return disk if disk and (disk.record.uuids or disk.record.name) else None
+
+
+class TrackedDisks:
+    """``records``: those of the file. ``all_private``: the disks that are there now count as private."""
+
+    def __init__(self, here: str, own: OwnDisks, records: Iterable[Record], *, all_private: bool) -> None:
+        self._here, self._own, self._all_private = here, own, all_private
+        self._spare = [*records]  # of disks that are absent or unread
+        self._from_before = set[str]()  # the LUNs that count as private
+        self.all: dict[str, Tracked] = {}
+        self.without_room: list[OwnDisk] = []
+
+    def records(self) -> list[Record]:
+        present = [x.compared.record for x in self.all.values() if x.compared]
+        return [*(x for x in present if x.uuids or x.name or x.below_drbd), *self._spare[-MOST_DISKS:]]
+
+    def names(self) -> dict[str, str]:
+        """Give the content names by the LUNs of the hardware. An unread disk has the name that it had last."""
+        unread = {lun for lun, each in self.all.items() if not each.compared}
+        last = (x for x in self._spare if x.lun in unread or not is_node_only(x.lun))
+        present = (each.compared.record for each in self.all.values() if each.compared)
+        return {each.lun: each.name for each in (*last, *present) if each.name}
+
+    async def look(self) -> None:
+        """Follow the disks that have come or gone."""
+        await self._own.look({x.lun for x in self.records() if x.name})
+        own = sorted(self._own.all.values(), key=lambda x: (x.lun not in self.all, x.lun))
+        wide, others = [x for x in own if x.world_wide], [x for x in own if not x.world_wide]
+        wanted = {x.lun: x for x in (*others, *wide[:_MOST_WORLD_WIDE])[:MOST_DISKS]}
+        self.without_room = others[MOST_DISKS:]
+        for lun, each in [*self.all.items()]:
+            if lun not in wanted or wanted[lun].generation != each.own.generation:
+                self._drop(lun, is_left_out=lun in self._own.present and lun not in wanted)
+        left_out = self._own.present - wanted.keys()
+        self._spare = [x for x in self._spare if x.lun not in left_out or x.below_drbd or is_node_only(x.lun)]
+        if self._all_private:
+            self._from_before, self._all_private = set(wanted), False
+        for lun, disk in wanted.items():
+            each = self.all.setdefault(lun, Tracked(disk))
+            each.own = disk
+            if each.compared is None and not is_node_only(lun):
+                self._begin(each, next((x for x in self._spare if x.lun == lun), None))
+            if each.compared and disk.below_drbd:
+                each.compared.record = Record(each.compared.record.id, lun, disk.place, below_drbd=True)
+
+    def end_absent_claims(self) -> None:
+        """Call it when the store has this node's entries. Those of absent disks are not among them."""
+        if all(each.compared for each in self.all.values()):
+            self._spare = [replace(each, claimed=False) if each.claimed else each for each in self._spare]
+
+    def note_use(self, dev: DevNum) -> Tracked | None:
+        """Note that this node may have written to a device, and return its disk."""
+        found = next((each for each in self.all.values() if dev in each.own.devices), None)
+        if found is not None:
+            found.touched = True
+        return found
+
+    def is_written(self, each: Tracked) -> bool:
+        """Tell whether a use here may have changed the disk since the last reading began."""
+        written = self._own.written(each.own)
+        return self._own.is_used(each.own) and (written is None or written != each.written)
+
+    async def read(self, due: Iterable[Tracked]) -> None:
+        """Begin to read these disks, and wait a moment for that."""
+        begun = []
+        for each in due:
+            if each.reading is None or each.reading.done():
+                each.reading = asyncio.create_task(self._read(each))
+                begun.append(each.reading)
+        if begun:
+            await asyncio.wait(begun, timeout=_READ_S)
+
+    async def _read(self, each: Tracked) -> None:
+        heard = each.compared.peers if each.compared else ()
+        touched, each.touched, each.is_due = each.touched or self._own.is_used(each.own), False, False
+        each.written = self._own.written(each.own)
+        try:
+            found: Fingerprint | None = await self._own.read(each.own)
+        except OSError as error:
+            if isinstance(error, TimeoutError) and not each.is_read:
+                each.is_due = True  # a disk that is only slow may be another node's
+                return
+            if not each.has_failed:
+                log.info("%s cannot be read, so it is not compared with other nodes' disks: %r", each.own.name, error)
+            found, each.touched = None, each.touched or touched
+        each.has_failed, each.read_s = found is None, boot_ns() / SECOND_NS
+        if self.all.get(each.own.lun) is not each:
+            return
+        disk = each.compared or self._begin(each, self._record_of(each, found))
+        each.is_read = True
+        if found is None:
+            return
+        each.left_out = found.left_out or disk.record.below_drbd
+        if each.left_out:
+            disk.record = Record(disk.record.id, each.own.lun, each.own.place, below_drbd=disk.record.below_drbd)
+            return
+        untouched = not (touched or each.touched or self._own.is_used(each.own) or each.own.lun in self._from_before)
+        self._from_before.discard(each.own.lun)
+        disk.read(found.uuids, found.digest, heard, untouched=untouched)
+
+    def _record_of(self, each: Tracked, found: Fingerprint | None) -> Record | None:
+        """Find it by its UUIDs, or else by its place: another node may have formatted the disk."""
+        uuids, place = found and found.uuids, each.own.place
+        spare = (x for x in self._spare if is_node_only(x.lun) and (x.place == place or (uuids and x.uuids == uuids)))
+        record = max(spare, key=lambda x: (x.uuids == uuids, x.place == place, bool(x.name)), default=None)
+        each.replaces_private = bool(record and record.claimed and not record.name and record.uuids != uuids)
+        return record
+
+    def _begin(self, each: Tracked, record: Record | None) -> ComparedDisk:
+        own = each.own
+        self._spare = [other for other in self._spare if other is not record]
+        record = replace(record or Record(word(), own.lun), lun=own.lun, place=own.place)
+        hardware = "" if is_node_only(own.lun) else short_hash(own.lun)
+        each.compared = ComparedDisk(self._here, record, word, hardware=hardware, world_wide=own.world_wide)
+        return each.compared
+
+    def _drop(self, lun: str, *, is_left_out: bool) -> None:
+        """The claim on a disk that has left ends at once. Whatever comes in its place is not its copies' copy."""
+        disk = self.all.pop(lun).compared
+        self._from_before.discard(lun)
+        if disk and (disk.record.below_drbd or (disk.record.name and not is_left_out)):
+            self._spare.append(replace(disk.record, claimed=False, id=word(), copies=()))

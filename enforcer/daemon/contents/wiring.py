@@ -1,0 +1,32 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Wires the comparison of disks by their content."""
+
+from __future__ import annotations
+
+import asyncio
+
+from enforcer.cluster.store import TellsNearby
+from enforcer.daemon.contents.comparer import Comparer
+from enforcer.daemon.contents.own_disks import OwnDisks
+from enforcer.daemon.contents.stored import RecordFile
+from enforcer.daemon.contents.tracked_disks import TrackedDisks
+from enforcer.daemon.core import Base
+from enforcer.kernel.tables import Tables
+from enforcer.storage import content_names
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.use_counts import Uses
+
+
+async def recall(base: Base, tables: Tables, devices: Devices) -> Comparer | None:
+    """Find the records of the disks, before the gate serves. A node that is alone compares nothing."""
+    if devices.alone:
+        return None
+    file = RecordFile(content_names.file_in(base.settings.paths.state_dir))
+    records = await asyncio.to_thread(file.read)
+    after_0_6 = records is None and await asyncio.to_thread(base.seen_file.exists)
+    own = OwnDisks(devices, base.policy, Uses(tables, base.disks), base.disks)
+    tracked = TrackedDisks(base.me.node, own, records or (), all_private=after_0_6)
+    nearby = isinstance(base.store, TellsNearby)
+    comparer = Comparer(base.me.node, devices, own, tracked, file, base.store_state, nearby=nearby)
+    await comparer.refresh()
+    return comparer

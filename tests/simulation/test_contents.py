@@ -1,0 +1,543 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Nodes find by its content that they share a disk, give it one name, and lease it. Copies stay private."""
+
+import errno
+import itertools
+import os
+import random
+import struct
+
+import pytest
+from lab_site import TTL_S, ask, away, check, end, leases, records, restart
+
+from enforcer.storage.all_devices import all_devices
+from tools.rig import labels
+from tools.simulation.conditions import Fault
+from tools.simulation.play import READY_S
+from tools.simulation.scheduler import sleep, until, world
+from tools.simulation.steps import Step
+from tools.simulation.storage import Lun
+from tools.simulation.uses import Use
+
+RULE = '[[rule]]\nid = "own"\nmode = "off"\non = ["mount", "write-open"]\nmatch = { device = ["/dev/vdb"] }\n'
+SETTLE_S = 15
+SEEDS = range(int(os.environ.get("CONTENT_SEEDS", 2)))
+KINDS = ("ext4", "xfs", "btrfs", "lvm")
+
+
+class Disk(Lun):
+    """A LUN made from a template. Its filesystem changes only where the real one does."""
+
+    def __init__(self, number=7, kind="ext4", uuid=b"template"):
+        super().__init__(number)
+        self.kind, self._changes = kind, itertools.count(1000 * number)
+        self.format(uuid)
+
+    def format(self, uuid):
+        self.uuid = uuid
+        self.labels = self._content(0) if uuid else {}
+
+    def write(self):
+        self.labels = self._content(next(self._changes))
+
+    def mark_ext4(self, start, *, mounted):
+        if self.uuid and self.kind != "btrfs":
+            self.write()
+
+    def _content(self, change):
+        ext4 = labels.ext4_head(self.uuid, mounted_s=change)
+        return {
+            "ext4": {0: ext4},
+            "xfs": {0: labels.xfs_head(self.uuid), labels.XFS_LOG_AT: labels.xfs_log(1 + change % 100, change)},
+            "btrfs": {labels.BTRFS_AT: labels.btrfs_label(self.uuid, 1, generation=change)},
+            "lvm": {0: labels.lvm_head({0: 0}), labels.FIRST * 512: ext4},
+        }[self.kind]
+
+
+def attach(node, lun, slot=1, serial=""):
+    return node.boot.kernel.block.add_virtio(lun, node.name, slot, serial=serial)
+
+
+def attach_by_wwn(node, lun):
+    return node.boot.kernel.block.add_disk(lun, node.name)
+
+
+def only_defaults(site, default="refuse"):
+    """Remove the rule for all disks with a WWN."""
+    for node in site.nodes:
+        (node.place / "policy.d/50-san.toml").write_text(f'[defaults]\nmulti_attached = "{default}"\n')
+        ask(node, "policy-reload")
+
+
+def shared(site, lun):
+    disks = [attach(node, lun) for node in site.nodes]
+    sleep(SETTLE_S)
+    return disks
+
+
+def boot(node, lun, slot=1):
+    """Switch a node on whose disk is there before its daemon, and return that disk."""
+    node.power_off()
+    node.power_on(install=False)
+    disk = attach(node, lun, slot)
+    node.boot.install()
+    sleep(READY_S)
+    return disk
+
+
+def mount(site, number, disk):
+    use = Use(site, Step("mount", number, for_s=1000), disk)
+    assert until(lambda: use.began or use.error, 30, every_s=0.01)
+    return use
+
+
+def refusal(site, number, disk):
+    assert mount(site, number, disk).error
+    sleep(0.5)
+    return [each for each in records(site.nodes[number]) if each.get("effect") == "refuse"][-1]
+
+
+def moves(site, one, two):
+    """Mount the disk on the first node and then on the second, and never on both."""
+    first = mount(site, 0, one)
+    assert first.began and mount(site, 1, two).error == errno.EBUSY
+    sleep(SETTLE_S)
+    assert mount(site, 1, two).error == errno.EBUSY
+    end(first)
+    second = mount(site, 1, two)
+    assert second.began and mount(site, 0, one).error == errno.EBUSY
+    end(second)
+
+
+def watch_reads(*luns):
+    """Return a list that gets each reading from now on."""
+    reads = []
+    for lun in luns:
+        lun.read = lambda *place, read=lun.read: reads.append(place) or read(*place)
+    return reads
+
+
+def findings(node):
+    return {each["code"]: each for each in ask(node, "status")["findings"]}
+
+
+def set_policy(node, text):
+    (node.place / "policy.d/40-own.toml").write_text(text)
+    ask(node, "policy-reload")
+
+
+@pytest.mark.parametrize("kind", ["btrfs", "lvm"])
+def test_two_nodes_with_one_nameless_disk_never_both_mount_it_and_it_moves(kind):
+    def story(site):
+        here, there = shared(site, Disk(kind=kind))
+        moves(site, here, there)
+        assert [findings(node) for node in site.nodes] == [{}, {}]
+        one = site.nodes[0]
+        assert mount(site, 0, here).began
+        found = []
+        one.boot.users.spawn(lambda: found.extend(all_devices(one.boot.host.root, one.settings))).join()
+        assert [str(x.resources[0]) for x in found if x.dev == here.dev] == [x["resource"] for x in leases(one)]
+
+    check(story)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_of_nodes_that_get_a_nameless_disk_and_mount_it_exactly_one_does(seed):
+    def story(site):
+        dice, lun, disks, uses = random.Random(seed), Disk(), {}, {}
+
+        def come(number):
+            sleep(dice.choice([0, 0.01, 1, 4]) * dice.random())
+            disks[number] = attach(site.nodes[number], lun)
+            sleep(dice.choice([0, 0.01, 1, 4]) * dice.random())
+            uses[number] = mount(site, number, disks[number])
+
+        for thread in [node.boot.users.spawn(lambda n=n: come(n)) for n, node in enumerate(site.nodes)]:
+            thread.join()
+        (winner,) = [number for number, use in uses.items() if use.began]
+        sleep(SETTLE_S)
+        end(uses[winner])
+        assert mount(site, winner - 1, disks[(winner - 1) % len(disks)]).began
+
+    check(story, nodes=2 + seed % 2)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_nodes_that_get_copies_and_mount_them_all_do(seed):
+    def story(site):
+        dice, uses = random.Random(seed), []
+
+        def come(number):
+            sleep(dice.choice([0, 0.01, 1, 4]) * dice.random())
+            disk = attach(site.nodes[number], Disk(7 + number))
+            sleep(dice.choice([0, 0.01, 1, 4]) * dice.random())
+            uses.append(mount(site, number, disk))
+
+        for thread in [node.boot.users.spawn(lambda n=n: come(n)) for n, node in enumerate(site.nodes)]:
+            thread.join()
+        assert all(use.began for use in uses)
+
+    check(story, nodes=2 + seed % 2)
+
+
+@pytest.mark.parametrize(("serial", "default"), [("", "refuse"), ("data", "lease")])
+def test_one_disk_under_two_names_moves(serial, default):
+    def story(site):
+        only_defaults(site, default)
+        lun = Disk()
+        here = attach_by_wwn(site.nodes[0], lun)
+        first = mount(site, 0, here)
+        there = attach(site.nodes[1], lun, serial=serial)
+        assert first.began and mount(site, 1, there).error
+        end(first)
+        moves(site, here, there)
+
+    check(story)
+
+
+def test_a_guest_shares_a_disk_with_two_servers_that_know_its_wwn():
+    def story(site):
+        only_defaults(site, "lease")
+        lun = Disk()
+        disks = [attach_by_wwn(node, lun) for node in site.nodes[:2]]
+        use = mount(site, 0, disks[0])
+        disks.append(attach(site.nodes[2], lun))
+        for holder, following in ((0, 2), (2, 1), (1, 0)):
+            assert use.began and all(mount(site, x, disks[x]).error for x in range(3) if x != holder)
+            end(use)
+            use = mount(site, following, disks[following])
+        assert use.began
+
+    check(story, nodes=3)
+
+
+@pytest.mark.parametrize("attribute", ["ro", "removable"])
+def test_a_read_only_or_removable_disk_is_open_without_the_store(attribute):
+    def story(site):
+        lun, block = Disk(), site.nodes[0].boot.kernel.block
+        with away(site.nodes[0]):
+            sleep(2 * READY_S)
+            disk = block.add_virtio(lun, "node-0", **{attribute: "1\n"})
+            sleep(2 * READY_S)
+            assert "disk-nameless" not in findings(site.nodes[0])
+            guarded = {x["name"] for x in ask(site.nodes[0], "who")["devices"] if x["state"] != "unguarded"}
+            assert guarded == {"sda", "sdb"}
+            assert mount(site, 0, disk).began
+
+    check(story)
+
+
+@pytest.mark.parametrize("default", ["audit", "permit"])
+def test_a_default_that_does_not_enforce_refuses_no_nameless_disk(default):
+    def story(site):
+        only_defaults(site, default)
+        here, _ = shared(site, Disk())
+        with away(site.nodes[0]):
+            sleep(2 * READY_S)
+            new = attach(site.nodes[0], Disk(8, uuid=b"new"), slot=2)
+            assert mount(site, 0, here).began and mount(site, 0, new).began
+
+    check(story)
+
+
+def test_a_private_nameless_disk_mounts_at_once_without_a_lease_and_at_boot_without_the_store():
+    def story(site):
+        one, lun, began = site.nodes[0], Disk(), world.now
+        assert mount(site, 0, attach(one, lun)).began and world.now < began + 1 and leases(one) == []
+        sleep(READY_S)
+        with away(one):
+            assert mount(site, 0, boot(one, lun, slot=2)).began
+
+    check(story)
+
+
+def test_a_disk_in_the_place_of_a_private_one_mounts_at_boot_without_the_store():
+    def story(site):
+        one = site.nodes[0]
+        attach(one, Disk())
+        sleep(SETTLE_S)
+        with away(one):
+            assert mount(site, 0, boot(one, Disk(8, uuid=b"new"))).began
+
+    check(story)
+
+
+def test_a_nameless_disk_that_comes_while_the_store_is_away_is_refused_with_a_way_out():
+    def story(site):
+        one = site.nodes[0]
+        with away(one):
+            sleep(2 * READY_S)
+            disk = attach(one, Disk())
+            assert "only the lease store can tell" in (refused := refusal(site, 0, disk))["reason"]
+            assert 'mode = "off"' in refused["remedy"]
+            set_policy(one, RULE)
+            assert mount(site, 0, disk).began
+
+    check(story)
+
+
+def test_at_the_upgrade_a_nameless_disk_stays_open_without_the_store():
+    def story(site):
+        one = site.nodes[0]
+        with away(one):
+            disk = attach(one, Disk())
+            (one.place / "state/contents.json").unlink()
+            restart(site)
+            assert mount(site, 0, disk).began
+
+    check(story)
+
+
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_nothing_is_decided_while_the_holder_misses_the_store(is_copy):
+    def story(site):
+        (one, two), lun = site.nodes, Disk()
+        first = mount(site, 0, here := attach(one, lun))
+        with away(one):
+            lun.write()
+            there = attach(two, Disk(8) if is_copy else lun)
+            assert mount(site, 1, there).error
+            sleep(2 * TTL_S)
+            refused = refusal(site, 1, there)
+            assert "node-0 may use vdb too" in refused["reason"] and "node retire node-0" in refused["remedy"]
+        sleep(2 * SETTLE_S)
+        assert mount(site, 1, there).began is is_copy
+        end(first)
+        is_copy or moves(site, here, there)
+
+    check(story)
+
+
+def test_the_claim_of_a_node_that_is_off_outlasts_its_fencing_but_not_its_retirement():
+    def story(site):
+        (one, two), lun = site.nodes, Disk()
+        assert mount(site, 0, attach(one, lun)).began
+        one.power_off()
+        sleep(2 * TTL_S)
+        ask(two, "fence-confirm", node=one.name, boot_id=one.boot.id)
+        there = attach(two, lun)
+        assert mount(site, 1, there).error
+        ask(two, "node-retire", node=one.name)
+        assert mount(site, 1, there).began
+
+    check(story)
+
+
+@pytest.mark.parametrize("uuid", [b"template", b"formatted anew"])
+def test_the_standby_is_off_while_the_content_changes(uuid):
+    def story(site):
+        two, lun = site.nodes[1], Disk()
+        here, _ = shared(site, lun)
+        two.power_off()
+        sleep(2 * TTL_S)
+        lun.format(uuid)
+        end(mount(site, 0, here))
+        first = mount(site, 0, here)
+        with away(two):
+            there = boot(two, lun)
+            assert first.began and mount(site, 1, there).error
+        sleep(SETTLE_S)
+        assert mount(site, 1, there).error
+        end(first)
+        moves(site, here, there)
+
+    check(story)
+
+
+def test_the_name_outlasts_a_boot_so_the_standby_takes_over_from_a_fenced_holder():
+    def story(site):
+        (one, two), lun = site.nodes, Disk()
+        assert mount(site, 0, shared(site, lun)[0]).began
+        (lease,) = leases(one)
+        one.power_off()
+        there = boot(two, lun, slot=2)
+        sleep(2 * TTL_S)
+        assert mount(site, 1, there).error
+        ask(two, "fence-confirm", node=one.name, boot_id=one.boot.id)
+        assert mount(site, 1, there).began
+        assert [each["resource"] for each in leases(two)] == [lease["resource"]]
+        with away(one):
+            assert mount(site, 0, boot(one, lun)).error
+
+    check(story)
+
+
+def test_a_disk_is_private_again_when_the_other_node_is_retired():
+    def story(site):
+        one, two = site.nodes
+        here, _ = shared(site, Disk())
+        two.power_off()
+        sleep(2 * TTL_S)
+        ask(one, "node-retire", node=two.name)
+        sleep(SETTLE_S)
+        assert mount(site, 0, here).began and leases(one) == []
+
+    check(story)
+
+
+def test_a_backup_host_mounts_an_untouched_snapshot_with_its_own_wwn_beside_production():
+    def story(site):
+        only_defaults(site)
+        disks = [attach_by_wwn(node, Disk(7 + number, "btrfs")) for number, node in enumerate(site.nodes)]
+        sleep(SETTLE_S)
+        assert all(mount(site, number, disks[number]).began for number in (1, 0)) and leases(site.nodes[0]) == []
+
+    check(story)
+
+
+def test_a_snapshot_with_its_own_wwn_does_not_join_a_disk_that_has_two_names():
+    def story(site):
+        only_defaults(site)
+        lun = Disk(kind="btrfs")
+        here, there = attach_by_wwn(site.nodes[0], lun), attach(site.nodes[1], lun)
+        sleep(SETTLE_S)
+        snapshot = attach_by_wwn(site.nodes[2], Disk(8, "btrfs"))
+        sleep(SETTLE_S)
+        assert mount(site, 2, snapshot).began
+        moves(site, here, there)
+
+    check(story, nodes=3)
+
+
+@pytest.mark.parametrize("backup_first", [False, True])
+def test_a_backup_host_mounts_a_nameless_snapshot_and_production_stays_protected(backup_first):
+    def story(site):
+        lun = Disk()
+        here, there, snapshot = (attach(node, x) for node, x in zip(site.nodes, (lun, lun, Disk(8)), strict=True))
+        sleep(SETTLE_S)
+        first = None if backup_first else mount(site, 0, here)
+        assert mount(site, 2, snapshot).began
+        first and end(first)
+        moves(site, here, there)
+
+    check(story, nodes=3)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_template_copies_mount_side_by_side_once_they_differ_and_then_need_no_store(kind):
+    def story(site):
+        luns = [Disk(7, kind), Disk(8, kind)]
+        disks = [attach(node, lun) for node, lun in zip(site.nodes, luns, strict=True)]
+        sleep(SETTLE_S)
+        first = mount(site, 0, disks[0])
+        if kind == "btrfs":
+            assert 'a rule with mode = "off" opens it' in refusal(site, 1, disks[1])["remedy"]
+            luns[0].write()
+            sleep(SETTLE_S)
+        second = mount(site, 1, disks[1])
+        assert first.began and second.began
+        sleep(SETTLE_S)
+        end(first)
+        sleep(SETTLE_S)
+        assert leases(site.nodes[0]) == []
+        with away(site.nodes[0]):
+            assert mount(site, 0, disks[0]).began and mount(site, 0, boot(site.nodes[0], luns[0])).began
+
+    check(story)
+
+
+def test_the_rule_for_a_private_disk_opens_an_untouched_copy():
+    def story(site):
+        disks = [attach(node, Disk(7 + number, "btrfs")) for number, node in enumerate(site.nodes)]
+        sleep(SETTLE_S)
+        assert mount(site, 0, disks[0]).began and mount(site, 1, disks[1]).error
+        set_policy(site.nodes[1], RULE)
+        assert mount(site, 1, disks[1]).began
+
+    check(story)
+
+
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_a_disk_that_changes_between_any_two_readings_is_told_from_a_copy(is_copy):
+    def story(site):
+        lun = Disk(kind="xfs")
+        first = mount(site, 0, attach(site.nodes[0], lun))
+
+        def write():
+            while not first.thread.ended:
+                lun.write()
+                sleep(0.02)
+
+        site.nodes[0].boot.users.spawn(write)
+        there = attach(site.nodes[1], Disk(8, "xfs") if is_copy else lun)
+        assert mount(site, 1, there).began is is_copy
+        assert bool(leases(site.nodes[0])) is not is_copy
+
+    check(story)
+
+
+def test_two_uses_of_disks_that_look_alike_go_on_and_are_a_finding_until_they_differ():
+    def story(site):
+        luns = [Disk(7, "btrfs"), Disk(8, "btrfs")]
+        for number, node in enumerate(site.nodes):
+            set_policy(node, RULE)
+            assert mount(site, number, attach(node, luns[number])).began
+        for node in site.nodes:
+            set_policy(node, "")
+        sleep(SETTLE_S)
+        assert "disks-alike" in findings(site.nodes[0]) and leases(site.nodes[0]) == []
+        luns[0].write()
+        sleep(SETTLE_S)
+        assert [findings(node) for node in site.nodes] == [{}, {}]
+
+    check(story)
+
+
+def test_a_disk_with_neither_identity_nor_uuid_stays_open_and_is_named_until_a_node_formats_it():
+    def story(site):
+        lun = Disk(uuid=b"")
+        with away(site.nodes[0]):
+            sleep(2 * READY_S)
+            here = attach(site.nodes[0], lun)
+            assert Use(site, Step("open", 0), here).worked()
+        there = attach(site.nodes[1], lun)
+        sleep(SETTLE_S)
+        assert "vdb has neither an identity nor a UUID" in findings(site.nodes[1])["disk-nameless"]["message"]
+        mkfs = Use(site, Step("open", 0, for_s=1), here)
+        lun.format(b"new")
+        assert mkfs.worked()
+        sleep(4)
+        moves(site, here, there)
+        assert findings(site.nodes[1]) == {}
+
+    check(story)
+
+
+def test_a_new_disk_that_hangs_stays_closed():
+    def story(site):
+        lun = Disk()
+        assert mount(site, 0, attach(site.nodes[0], lun)).began
+        with site.nodes[1].conditions.under(Fault("hung-disks")):
+            there = attach(site.nodes[1], lun)
+            sleep(60)
+            assert not Use(site, Step("open", 1), there).worked()
+
+    check(story)
+
+
+@pytest.mark.parametrize(
+    "header", [{labels.FIRST * 512: b"SBD_SBD_"}, {(16 << 20) - 4096 + 60: struct.pack(">I", 0x8374026B)}]
+)
+def test_a_disk_of_sbd_or_below_drbd_is_left_out(header):
+    def story(site):
+        lun = Disk(kind="lvm")
+        lun.labels |= header
+        assert mount(site, 0, shared(site, lun)[0]).began and leases(site.nodes[0]) == []
+
+    check(story)
+
+
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_idle_rounds_neither_write_to_the_store_nor_read_the_disks(is_copy):
+    def story(site):
+        luns = [Disk(), Disk(8)] if is_copy else [Disk()] * 2
+        disks = [attach(node, lun) for node, lun in zip(site.nodes, luns, strict=True)]
+        sleep(SETTLE_S)
+        assert mount(site, 0, disks[0]).began
+        sleep(2 * SETTLE_S)
+        reads, seen = watch_reads(*luns), site.etcd.records("seen/")
+        luns[0].write()
+        sleep(40)
+        assert (reads, site.etcd.records("seen/")) == ([], seen)
+
+    check(story)

@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""On each real store, the rounds of nodes tell a shared disk without an identity from its copy."""
+
+import asyncio
+
+import pytest
+from lab_asking import play
+from lab_cluster import until
+
+from enforcer.cluster.store import TellsNearby
+from enforcer.daemon.contents.comparer import Comparer
+from enforcer.daemon.contents.own_disks import OwnDisks
+from enforcer.daemon.contents.stored import RecordFile
+from enforcer.daemon.contents.tracked_disks import TrackedDisks
+from enforcer.daemon.health.coverage import Coverage
+from enforcer.daemon.health.report import Report
+from enforcer.daemon.rounds.neighbours import Neighbours
+from enforcer.model.resource import DevNum
+from enforcer.policy.rules import Policy
+from enforcer.storage.identity import Identities
+from enforcer.storage.system import SystemDevices
+from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.use_counts import Uses
+from enforcer.workflow.leasing.store_state import StoreState
+from tools.rig import labels
+from tools.rig.disks import SIZE, Disks
+from tools.rig.machine import Machine
+from tools.rig.tables import DictTables
+
+VDB = DevNum(254, 16)
+
+
+class Guest:
+    """The parts of a daemon that compare disks. Its only disk has a filesystem that was mounted so many times."""
+
+    def __init__(self, node, root, mounts):
+        here, store, tables, disks = node.holder.node, node.store, DictTables(), Disks(root)
+        Machine(root).plain("vdb", str(VDB), size=f"{SIZE // 512}\n")
+        disks.heads[VDB] = labels.ext4_head(b"template", mounts=mounts)
+        policy = CurrentPolicy(Policy(generation=1))
+        self.devices = devices = Devices(
+            tables, Identities(root, node=here), policy=policy, system=lambda **_: SystemDevices({}), deadline=True
+        )
+        devices.rescan()
+        own = OwnDisks(devices, policy, Uses(tables, disks), disks)
+        tracked, nearby = TrackedDisks(here, own, (), all_private=False), isinstance(store, TellsNearby)
+        self.comparer = Comparer(here, devices, own, tracked, RecordFile(root / "file"), StoreState(), nearby=nearby)
+        report = Report(node.holder, policy, Coverage(devices, policy, knows_all=not nearby), dict, tuple, "")
+        self._neighbours = Neighbours(
+            store, devices, policy, here=here, session=dict, cache=root / "seen", report=report, comparer=self.comparer
+        )
+
+    @property
+    def disk(self):
+        return self.devices.known[VDB]
+
+    async def round(self):
+        """Return the doubt that is left."""
+        await self.comparer.choose(await self._neighbours.look())
+        await self._neighbours.publish()
+        await self._neighbours.learn(await self._neighbours.look())
+        return await self.comparer.doubt(self.disk.device)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("cluster", ["etcd", "external", "sanlock", "kubernetes"], indirect=True)
+def test_two_nodes_name_their_disk_a_copy_stays_private_and_a_dead_owner_is_in_the_way(cluster, tmp_path):
+    async def scenario(c):
+        async def settled(*guests):
+            return not any(await asyncio.gather(*(each.round() for each in guests)))
+
+        async def is_refused(guest, node):
+            doubt = await guest.round()
+            return doubt is not None and (doubt.node, doubt.is_silent) == (node, True)
+
+        nodes = [await c.boot(f"node-{number}") for number in range(4)]
+        one, two, copy, late = (Guest(x, tmp_path / x.holder.node, n // 2) for n, x in enumerate(nodes))
+        await until(lambda: settled(one))
+        assert not one.disk.guarding.guarded
+        await until(lambda: settled(one, two, copy))
+        assert one.disk.device.resources == two.disk.device.resources
+        assert [each.disk.guarding.guarded for each in (one, two, copy)] == [True, True, False]
+        await nodes[2].crash()
+        await until(lambda: is_refused(late, "node-2"))
+
+    play(cluster, scenario)
