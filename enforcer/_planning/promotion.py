@@ -254,10 +254,7 @@ class Promotion:
 
     def _against_end(self, final: Policy, added: list[str]) -> Iterator[Skipped]:
         """Yield each way in which the final policy would be worse for this node than the rules have shown."""
-        new = Resources(map(ResourceId, added))
-        for each in self._objections.found if not added else objections(final, self._sharing.node).found:
-            if any(new.meet(ResourceId.parse(resource)) for resource in each.resources):
-                yield Skipped(_DEFAULTS, _reason(each.cause), each.sentence, each.remedy)
+        by_default: list[Device] = []
         refused: list[Device] = []
         exposed: list[Device] = []
         begun: list[Device] = []
@@ -267,11 +264,17 @@ class Promotion:
             after = self._sharing.guarding(final, device)
             named |= self._sharing.luns(device) if after.rule else set()
             begins = _begins_to_enforce(before, after)
-            if begins or (before.rule and after.guarded and not after.audit):
+            if begins and _is_leased_by_default(final, after) and not self._is_below_drbd(device):
+                by_default.append(device)
+            elif begins or (before.rule and after.guarded and not after.audit):
                 refused += [device] if after.default and not has_rule(final, device) else []
             if begins and after.rule:
                 begun.append(device)
                 exposed += [device] if set() < self._sharing.luns(device) <= self._sharing.local else []
+        new = Resources([*map(ResourceId, added), *(each for device in by_default for each in device.resources)])
+        for each in objections(final, self._sharing.node).found if new.all else ():
+            if each.guarded and any(new.meet(ResourceId.parse(resource)) for resource in each.resources):
+                yield Skipped(_DEFAULTS, _reason(each.cause), each.sentence, each.remedy)
         if refused:
             said = f"{some([each.name for each in refused])} would be refused, because no rule fits"
             remedy = 'write a rule for it, in mode "off" if it needs no lease'
@@ -281,12 +284,15 @@ class Promotion:
         if exposed:
             said = f"{some([each.name for each in exposed])} looks local, and would come under a rule that enforces"
             yield Skipped(_DEFAULTS, Reason.LOCAL, said, 'give it a rule with mode = "off" before that one')
-        yield from self._against_devices(_DEFAULTS, final, begun)
+        yield from self._against_devices(_DEFAULTS, final, [*begun, *by_default])
         if self._has_defaults:
             yield from self._in_log(_DEFAULTS, new)
             cases = self._cases.get("multi_attached", ())
             if met := [case for case in cases if ResourceId.parse(case.subject).lun not in {*named, *added}]:
                 yield _would_refuse(_DEFAULTS, "multi_attached", met)
+
+    def _is_below_drbd(self, device: Device) -> bool:
+        return not self._sharing.below_drbd.isdisjoint(self._sharing.luns(device))
 
     def _doubts(self, final: Policy, joined: set[str]) -> Iterator[str]:
         alone = sorted(joined - self._sharing.seen)
@@ -294,7 +300,8 @@ class Promotion:
             yield f"the store sqlite refuses {some(alone)} unless a resource of Pacemaker uses it"
         elif alone:
             yield f"no other node reports {some(alone)}; a node that does not see the same disks gets another policy"
-        if unnamed := sorted(self._sharing.without_rule(final) & self._sharing.shared - self._sharing.below_drbd):
+        unnamed = sorted(self._sharing.without_rule(final) & self._sharing.shared - self._sharing.below_drbd)
+        if unnamed and (self._sharing.node.alone or final.defaults.multi_attached is not MultiAttached.LEASE):
             yield f"no rule fits {some(unnamed)}; to add the missing rules: {self._add_rules()}"
         if final.defaults.multi_attached is MultiAttached.AUDIT or final.defaults.unknown is Implicit.PERMIT:
             yield "a table [defaults] that was not generated still lets disks without a rule pass: enforcer policy show"
@@ -305,6 +312,10 @@ class Promotion:
 
 def _begins_to_enforce(before: Guarding, after: Guarding) -> bool:
     return after.guarded and not after.audit and (before.audit or not before.guarded)
+
+
+def _is_leased_by_default(policy: Policy, guarding: Guarding) -> bool:
+    return guarding.default == "multi_attached" and policy.defaults.multi_attached is MultiAttached.LEASE
 
 
 def _reason(cause: Cause) -> Reason:

@@ -186,6 +186,6 @@ def _lines(plan: Plan) -> Iterator[str]:
     if plan.joined and plan.contents:
         yield f"The generated rules are now one, {plan.joined}, which is the same on all nodes that see these disks."
     if plan.defaults_ended:
-        yield "The generated [defaults] has ended."
+        yield "The trial has ended. On a shared store, a disk without a rule now needs a lease, unless it is private."
     if not (plan.contents or plan.skipped):
         yield "No rule is left in mode audit."

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Writes a first policy for the disks of a node. It only records, and its comments say why each disk is in it."""
+"""Writes a first policy for the disks of a node. Its comments say why each disk is in it."""
 
 from __future__ import annotations
 
@@ -17,6 +17,8 @@ LENIENT_DEFAULTS = """\
 multi_attached = "audit"           # LUNs that several nodes see and no rule names
 unknown        = "permit"          # devices whose LUN cannot be identified
 """
+LEASE_KEY = 'multi_attached = "lease"           # a disk without a rule needs a lease, unless it is proven private'
+LEASE_DEFAULTS = f"[defaults]\n{LEASE_KEY}\n"
 _HEAD = f"""\
 # A first policy, by "enforcer policy generate". It refuses nothing.
 # After some days, on each node: "enforcer policy promote --all".
@@ -37,15 +39,25 @@ class Group:
     mode: RuleMode = RuleMode.AUDIT
 
 
-def text(groups: Iterable[Group], left_out: Iterable[str], doubts: Iterable[str] = ()) -> str:
-    """A policy file. ``left_out``: a sentence for each thing that got no rule. ``doubts``: general warnings."""
-    rules = _rules(groups, set())
+def text(
+    groups: Iterable[Group], left_out: Iterable[str], doubts: Iterable[str] = (), taken: Iterable[str] = ()
+) -> str:
+    """Write a policy that only records.
+
+    ``left_out``: a sentence for each thing that got no rule. ``doubts``: general warnings. ``taken``: ids in use.
+    """
+    rules = _rules(groups, set(taken))
     lines = [_HEAD, *rules]
     if not rules:
         lines.append("# No disk was found that could be shared. Attach the shared disks, and generate this file again.")
     lines += _comments(f"WARNING: {each}" for each in dict.fromkeys(doubts))
     lines += _comments(f"No rule: {each}" for each in dict.fromkeys(left_out))
     return "\n".join(lines).rstrip("\n") + "\n"
+
+
+def exemptions_text(exemptions: Iterable[Group], taken: Iterable[str]) -> str:
+    """Write a file of these rules alone. Empty without any."""
+    return "\n".join(_rules(exemptions, set(taken)))
 
 
 def more_rules(groups: Iterable[Group], taken: Iterable[str]) -> str:

@@ -18,7 +18,7 @@ from typing import Any
 from enforcer.model.escape import for_terminal
 from enforcer.policy import spellings
 from enforcer.policy.document import MAX_BYTES, parse_bytes
-from enforcer.policy.generate import LENIENT_DEFAULTS
+from enforcer.policy.generate import LEASE_KEY, LENIENT_DEFAULTS
 from enforcer.policy.rules import RULE_USES
 
 JOINED = "shared-disks"  # the id of the one rule
@@ -74,8 +74,11 @@ class PolicyFile:
         return (text if self._text.endswith("\n") else text.rstrip("\r\n")).encode()
 
     def end_defaults(self) -> None:
-        """Remove the generated lines of [defaults]. Keys that somebody has added or changed stay."""
+        """Replace the generated lines of [defaults] by the default that leases. Added or changed keys stay."""
         self._changed |= {at: [] for at in self._defaults}
+        for at in (at for at in self._defaults if _bare(self._lines[at]) == _TABLE_KEYS[0]):
+            self._changed[at] = [self._indent(at) + LEASE_KEY]
+            self._changed.pop(self._document.line(("defaults",)) - 1, None)
 
     def retire(self, rule: GeneratedRule, why: str) -> None:
         """Replace a rule by a comment that names its disks."""

@@ -29,6 +29,7 @@ from tools.rig import labels
 from tools.rig.machine import lv_uuid, naa, page83
 
 E = "wwn-0x6" + "e" * 31
+LEASING = parse.parse(generate.LEASE_DEFAULTS).defaults
 PERMIT = next(each for each in records() if each.get("effect") == "permit" and each.get("token"))
 REFUSAL = next(each for each in records() if each.get("effect") == "would-refuse" and each.get("holder"))
 
@@ -115,7 +116,7 @@ def test_one_command_enforces_on_a_standby_and_a_second_run_changes_nothing(node
     found = node.set_up().promote()
     assert (found["promoted"], found["defaults_ended"], found["in_force"]) == ([A, C, D], True, True)
     assert node.enforced() == {each.name for each in node.look().devices}
-    assert node.installed().defaults == parse.parse("").defaults and found["differing"] == ["node-2"]
+    assert node.installed().defaults == LEASING and found["differing"] == ["node-2"]
     text = node.file.read_text()
     again = node.promote()
     assert (again["ok"], again["files"], node.file.read_text()) == (True, [], text)
@@ -167,9 +168,15 @@ def test_a_volume_that_a_standby_has_run_across_two_generated_rules_holds_nothin
     assert node.promote()["ok"] and "dm-1" in node.enforced()
 
 
-def test_a_disk_of_the_system_that_another_node_sees_keeps_the_defaults(node):
+def test_a_disk_of_the_system_that_another_node_sees_is_left_to_the_default(node):
     node.system = "sdc1"
-    assert node.set_up().skipped() == {"[defaults]": "no-rule"}
+    assert node.set_up().promote()["ok"] and "sdc" not in node.enforced()
+
+
+def test_the_policy_of_an_enforcing_set_up_is_promoted_without_a_change(node):
+    node.policy(generate.LEASE_DEFAULTS)
+    found = node.promote()
+    assert (found["ok"], found["files"], found["warnings"]) == (True, [], [])
 
 
 def test_a_disk_that_all_nodes_write_is_skipped_until_it_is_off(node):
@@ -222,17 +229,15 @@ def test_a_generated_rule_whose_disk_is_away_is_neither_enforced_nor_dropped(nod
     assert node.skipped() == {D: "no-disk", "vg-away": "no-disk"}
 
 
-@pytest.mark.parametrize(
-    ("trouble", "reason"), [("header", "written-by-all"), ("log", "would-refuse"), ("later", "no-rule")]
-)
-def test_the_defaults_stay_if_their_end_would_harm_a_lun_without_a_rule(node, trouble, reason):
+@pytest.mark.parametrize("is_added", [True, False])
+@pytest.mark.parametrize(("trouble", "reason"), [("header", "written-by-all"), ("log", "would-refuse")])
+def test_the_defaults_stay_if_their_end_would_harm_a_lun_without_a_rule(node, trouble, reason, is_added):
     node.set_up().add_lun()
+    node.write("policy.d/50-mine.toml", "" if is_added else rule("mine", "off", "vg:mine"))
     if trouble == "header":
         node.head("sde", ASM)
-    elif trouble == "log":
-        node.logged(refusal(E, rule="", default="multi_attached"))
     else:
-        node.write("policy.d/50-mine.toml", rule("mine", "off", "vg:mine"))
+        node.logged(refusal(E, rule="", default="multi_attached"))
     assert node.skipped() == {"[defaults]": reason}
     assert generate.LENIENT_DEFAULTS in node.file.read_text() and "sde" not in node.enforced() > set()
 
@@ -395,7 +400,7 @@ def test_comments_and_keys_that_were_added_to_a_generated_file_stay(node):
     assert node.promote()["ok"]
     policy = node.installed()
     assert [(x.id, x.mode, x.wait_s) for x in policy.rules] == [("shared-disks", "enforce", 0), (D, "enforce", 5)]
-    assert policy.defaults == replace(parse.parse("").defaults, deadline_s=9)
+    assert policy.defaults == replace(LEASING, deadline_s=9)
     assert all(said in node.file.read_text() for said in ("# ticket 7", "# ask Ops", "also seen by node-2"))
 
 
@@ -458,7 +463,7 @@ def test_a_later_lun_gets_only_its_own_rule_and_then_joins_the_others(node):
     node.add_lun()
     node.dm(1, "vg-pg", lv_uuid("p"), "sdd1", "sde")
     found = node.promote()
-    assert not found["added"] and "policy generate --new" in found["warnings"][-1]
+    assert not found["added"] and not found["warnings"]
     assert [(x.mode, x.match.device) for x in node.add_rules()] == [("enforce", (E,))] and node.add_rules() == ()
     assert node.promote()["ok"] and "dm-1" in node.enforced()
     assert [x.match.device for x in node.installed().rules] == [(A, C, D, E)]
@@ -542,4 +547,4 @@ def test_any_generated_file_is_recognised_and_rewritten_to_its_luns(names, note,
     file.end_defaults()
     (table,) = tomllib.loads(file.content().decode())["rule"]
     assert set(table["match"]["device"]) == {mask for group in groups for mask in group.masks}
-    assert b"[defaults]\n" not in file.content().replace(b"\r", b"")
+    assert tomllib.loads(file.content().decode())["defaults"] == {"multi_attached": "lease"}

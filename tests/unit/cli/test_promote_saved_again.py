@@ -45,4 +45,4 @@ def test_luns_that_are_reported_as_added_are_in_a_file_that_ended_with_its_defau
     node.policy(generate.text([], []).partition("# No disk")[0].rstrip())
     assert node.promote()["added"] == [A, C, D]
     assert [rule.match.device for rule in node.installed().rules] == [(A, C, D)]
-    assert node.installed().defaults == parse.parse("").defaults
+    assert node.installed().defaults == parse.parse(generate.LEASE_DEFAULTS).defaults

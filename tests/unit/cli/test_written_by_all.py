@@ -71,7 +71,7 @@ class Node(Machine):
         return generate.text(survey.groups, survey.left_out), survey.warnings
 
     def unguarded(self):
-        """After getting-started: all generated rules enforce, and [defaults] is gone."""
+        """After a trial of 0.6.0: all generated rules enforce, and [defaults] is gone."""
         text = self.generate()[0].replace(generate.LENIENT_DEFAULTS, "").replace('mode  = "audit"', 'mode = "enforce"')
         policy, shared = parse.parse(text), Facts(frozenset({"node-2"}))
         return {each.name for each in self.look().devices if not guards(policy, each, shared).guarded}
