@@ -34,8 +34,8 @@ _CONFLICT_REMEDY = (
 class Cause(StrEnum):
     """The evidence against enforcing."""
 
-    SETTINGS = "settings"  # this host's settings name the disk for SBD
-    HEADER = "header"  # it has a header of SBD or Oracle ASM, which a guest may have written
+    SETTINGS = "settings"  # this host's own settings or programs show that all nodes write it
+    HEADER = "header"  # it has the header of such a disk, which a guest may have written
     CONFLICT = "conflict"  # two nodes use it, or have used it, at once
     PACEMAKER = "pacemaker"  # the start of a resource would be refused
 
@@ -78,12 +78,12 @@ def objections(policy: Policy, node: ThisNode, rule: str = "", disks: DiskAccess
                 f"{devices[0].name} ({resource}) is in use on {' and '.join(sorted(nodes)) or 'two nodes'} at once"
             )
             found.append(_held_against(policy, node, devices[0], Cause.CONFLICT, sentence, _CONFLICT_REMEDY))
-    in_cib = _in_cib(policy, node, disks)
-    meant = (each for each in (*found, *in_cib.found) if not rule or rule in each.rules)
-    return Objections(tuple(meant), (*search.doubts, *in_cib.doubts))
+    of_cib = in_cib(policy, node, disks)
+    meant = (each for each in (*found, *of_cib.found) if not rule or rule in each.rules)
+    return Objections(tuple(meant), (*search.doubts, *of_cib.doubts))
 
 
-def _in_cib(policy: Policy, node: ThisNode, disks: DiskAccess | None) -> Objections:
+def in_cib(policy: Policy, node: ThisNode, disks: DiskAccess | None) -> Objections:
     """Find those of Pacemaker's resources. A standby may lack the device, and then any rule may be about its disks."""
     try:
         configuration = _cib.configuration(node)
@@ -162,8 +162,10 @@ def _exemption(masks: Iterable[str]) -> str:
 
 
 def _by_design(policy: Policy, node: ThisNode, disk: WrittenByAll) -> Objection:
-    if disk.named_at:
-        remedy = f"a refusal ends its fencing, so {_exemption(disk.masks)}; enforcer policy generate prints it"
+    if disk.proof:
+        remedy = (
+            f"{disk.program} fails if it is refused, so {_exemption(disk.masks)}; enforcer policy generate prints it"
+        )
         return _held_against(policy, node, disk.device, Cause.SETTINGS, disk.sentence, remedy)
     remedy = f"if several nodes or their guests write it, {_exemption(disk.masks)}"
     return _held_against(policy, node, disk.device, Cause.HEADER, disk.sentence, remedy)

@@ -20,7 +20,6 @@ from enforcer.linux import fstab
 from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import GIVE_A_NAME, Device, DevNum, ResourceId
 from enforcer.policy.generate import Group
-from enforcer.policy.rules import RuleMode
 
 if TYPE_CHECKING:
     from enforcer.storage.disk_access import DiskAccess
@@ -59,11 +58,11 @@ class Survey:
         self._own = {resource.lun for device in node.devices if device.system for resource in device.resources}
         self._copies = _drbd_copies(node.devices)
         self._local_copies = self._on_local_luns()
-        self._off: dict[tuple[ResourceId, ...], Group] = {}  # by the resources of a device of SBD
+        self._off: dict[tuple[ResourceId, ...], Group] = {}  # by the resources of a device that all nodes write
         self._exempt: dict[DevNum, Group] = {}  # the devices that such a rule fits
         search = written_by_all.search(node, disks, lambda device: not device.system)
         for each in search.found:
-            if each.named_at:
+            if each.proof:
                 self._switch_off(each)
         self._proxmox(disks)  # first: these two join LUNs that would otherwise get a rule each
         self._pools(disks)
@@ -81,27 +80,25 @@ class Survey:
         self.warnings = list(dict.fromkeys([*search.doubts, *at_rules]))
 
     def _switch_off(self, disk: written_by_all.WrittenByAll) -> None:
-        """Give a device of SBD a rule of its own, which no other device can join."""
+        """Give a device that all nodes write a rule of its own, which no other device can join."""
         device = disk.device
         if why := device.problem or device.unidentified:
             self.left_out.append(f"{disk.sentence}, and no rule may guard it: {why}")
             return
-        notes = [disk.sentence, "Keep this rule off, and before the others. If sbd is refused, it cannot fence."]
-        group = self._off[device.resources] = Group("sbd", set(disk.masks), notes, mode=RuleMode.OFF)
-        group.warnings += filter(None, [disk.doubt])
+        group = self._off[device.resources] = disk.exemption()
         same = [each for each in self._node.devices if _lies_in(each, device)]
         self._exempt |= {each.dev: group for each in same}
         others = [each.name for each in same if each != device and not each.carrier and each.dev not in device.below]
         if others:
-            notes.append(f"it also leaves {', '.join(others)} unguarded")
+            group.notes.append(f"it also leaves {', '.join(others)} unguarded")
 
     def _warn(self, disk: written_by_all.WrittenByAll) -> None:
-        """Say at the rule of its LUN that a device has a header of SBD or ASM, or is exempt."""
+        """Say at the rule of its LUN that a device has such a header, or is exempt."""
         name = disk.device.name
         for lun in self._by_name.keys() & {resource.lun for resource in disk.device.resources}:
-            if disk.named_at:
-                said = f"{name} is left to SBD by a rule above, and this rule guards the rest of its LUN"
-                said += "; keep that LUN out of [lost], because a reservation or a cut would shut sbd out"
+            if disk.proof:
+                said = f"{name} is left to {disk.program} by a rule above, and this rule guards the rest of its LUN"
+                said += f"; keep that LUN out of [lost], because a reservation or a cut would shut {disk.program} out"
             else:
                 said = f"{disk.sentence}. A guest may have written that header. If the nodes do write it, do not"
                 said += f' enforce this rule: put one with mode = "off" for {json.dumps(disk.masks)} before it'
@@ -206,7 +203,7 @@ class Survey:
 
     def _note(self, device: Device, note: str, name: str) -> None:
         if device.dev in self._exempt:
-            self._exempt[device.dev].warnings.append(f"{device.name} is {note}, but SBD's rule leaves it unguarded")
+            self._exempt[device.dev].warnings.append(f"{device.name} is {note}, but a rule above leaves it unguarded")
             return
         for lun in self._by_name.keys() & _luns(device):
             group = self._by_name[lun]

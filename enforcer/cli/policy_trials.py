@@ -110,7 +110,7 @@ def _promote(options: Namespace, output: Output) -> int:
     policy = _load(options.dir)
     node = this_node.look(options.socket)
     against = objections(policy, node, options.rule)
-    rule = _promotable(policy, options.rule, for_sbd=any(each.cause is Cause.SETTINGS for each in against.found))
+    rule = _promotable(policy, options.rule, all_write=any(each.cause is Cause.SETTINGS for each in against.found))
     warnings = [f"{rule.id} should not enforce: {each.sentence}; {each.remedy}" for each in against.found]
     warnings += [*against.doubts, *_failover_time.warnings(policy, node)]
     rules = tuple(replace(each, mode=RuleMode.ENFORCE) if each is rule else each for each in policy.rules)
@@ -152,7 +152,7 @@ def _promote(options: Namespace, output: Output) -> int:
     return Exit.OK
 
 
-def _promotable(policy: Policy, name: str, *, for_sbd: bool) -> Rule:
+def _promotable(policy: Policy, name: str, *, all_write: bool) -> Rule:
     """Raises EnforcerError."""
     rule = policy.rule(name)
     if rule is None:
@@ -160,7 +160,9 @@ def _promotable(policy: Policy, name: str, *, for_sbd: bool) -> Rule:
         raise EnforcerError(f"there is no rule {name}{meant(name, (each.id for each in policy.rules))}", hint=hint)
     _check_can_enforce(policy)
     if rule.mode is RuleMode.OFF:
-        hint = "leave it off, or SBD cannot fence" if for_sbd else 'try it with mode = "audit" first'
+        hint = (
+            "leave it off, because all nodes must write its disk" if all_write else 'try it with mode = "audit" first'
+        )
         raise EnforcerError(f"{rule.file}:{rule.line}: {name} is off", hint=hint)
     if rule.mode is RuleMode.AUDIT and Path(rule.file).is_relative_to(parse.DIRECTORIES[0]):
         raise EnforcerError(f"an upgrade would replace {rule.file}", hint=f"copy it to {policy_dir()} first")

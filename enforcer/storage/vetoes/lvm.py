@@ -52,6 +52,12 @@ def volume_group(head: bytes, read: Read) -> str:
     return from_bytes(_metadata(head, read).get(b"", b""))
 
 
+def group_of_sanlock(head: bytes, read: Read) -> str:
+    """As :func:`volume_group`, but "" unless lvmlockd keeps the group's locks in sanlock."""
+    found = _metadata(head, read)
+    return from_bytes(found[b""]) if found.get(b"lock_type") == b"sanlock" else ""
+
+
 def _metadata(head: bytes, read: Read) -> dict[bytes, bytes]:
     """The newest copy of the group's own values; empty without a group."""
     best: dict[bytes, bytes] = {}

@@ -210,7 +210,9 @@ def test_headers_are_only_read_and_a_silent_disk_is_named_in_time(node, monkeypa
     took_s = time.monotonic() - began
     answers.set()
     assert [each.device.name for each in search.found] == ["sdd"] and took_s < 5
-    assert search.doubts == ["sdc could not be searched for a header of SBD or Oracle ASM: no answer in time"]
+    assert search.doubts == [
+        "sdc could not be searched for a header of SBD, Oracle ASM, GPFS or sanlock: no answer in time"
+    ]
     assert flags == {os.O_RDONLY | os.O_DIRECT} and node.number("sda") not in node.disks.were_opened
 
 

@@ -98,7 +98,7 @@ def test_ready_doctor_and_promote_object_to_a_rule_for_disks_that_both_nodes_wri
 
     answers = on_both(cluster, lambda node: enforcer(cluster, node, "audit ready all --json"))
     causes = [(said.rc, [each["cause"] for each in json.loads(said.out)["objections"]]) for said in answers]
-    assert causes == [(1, ["settings", "conflict"]), (1, ["header", "conflict"])]
+    assert causes == [(1, ["settings", "conflict"])] * 2  # on node-2, only the running sbd tells
 
     promoted = enforcer(cluster, one, "policy promote all")
     assert promoted.ok and promoted.err.count("should not enforce") == 2
