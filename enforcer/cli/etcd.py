@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer setup --etcd``: makes this node keep its leases in etcd, while its disks stay in use.
+"""``enforcer setup --etcd``: protects this node with leases in etcd, while its disks stay in use.
 
 All checks come first, and give a plan. Only then is anything changed.
 """
@@ -8,18 +8,19 @@ from __future__ import annotations
 
 import os
 import shlex
+import sys
 import time
 from argparse import Namespace
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from enforcer._control_client import Client
 from enforcer._planning import this_node
-from enforcer._planning.survey import Survey
+from enforcer._planning.first_setup.other_nodes import OtherNodes
 from enforcer.audit.loose import mapping, mappings, text, texts
-from enforcer.cli import _hold, confirm_cluster, etcd_checks, starting
+from enforcer.cli import _hold, confirm_cluster, etcd_checks, protection, starting
 from enforcer.cli.output import Output
 from enforcer.cli.verbs import selftest
 from enforcer.health import answers
@@ -31,18 +32,17 @@ from enforcer.lost.named import read_named
 from enforcer.model.errors import REPORT_IT, EnforcerError, Exit, PermissionRefused, PrerequisiteMissing, UsageError
 from enforcer.model.escape import for_terminal
 from enforcer.model.findings import some
-from enforcer.model.resource import Device
-from enforcer.policy import generate, parse
-from enforcer.policy.rules import Policy
+from enforcer.policy.rules import can_refuse
 from enforcer.settings import Settings, StoreKind
 from enforcer.settings.changes import Step, change_of
+from enforcer.settings.membership import ETCD_FILE
 from enforcer.settings.readers import urls_in
 from enforcer.settings.sections import CONFIRM
 
 if TYPE_CHECKING:
     from enforcer.cluster.etcd.visit import Members
 
-_OF_OTHERS = ("root", "prefix", "boot_option", "pair", "host_id", "reserve", "kubernetes", "kubeconfig", "audit")
+_OF_OTHERS = ("root", "prefix", "boot_option", "pair", "host_id", "reserve", "kubernetes", "kubeconfig")
 _FILES = ("ca", "cert", "key", "password_file")
 _PASSING = ("tmp", "var/tmp", "run", "dev", "proc")  # a file there is gone after this command, or after a reboot
 _JOIN_S = 180.0
@@ -72,10 +72,11 @@ class _Plan:
     moves: bool
     commands: Sequence[Command]
     notes: Sequence[str]
+    protected: protection.Protection
 
     @property
     def changes(self) -> bool:
-        return bool(self.files or self.moves or self.commands)
+        return bool(self.files or self.moves or self.commands or self.protected.idle)
 
 
 class _Report:
@@ -98,6 +99,11 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
     node = node or _this_node()
     client = Client(options.socket)
     plan = _plan(options, node, client)
+    if plan.protected.idle and not (options.yes or options.dry_run):
+        protection.offer_to_stop(plan.protected, Output(sys.stderr) if options.json else output)
+        agreed, plan = plan.protected.commands, _plan(options, node, client)  # the answer may have taken hours
+        if not {*plan.protected.commands} <= {*agreed}:
+            raise EnforcerError("nothing was changed, because the node's stacks have changed", hint="run this again")
     report = _Report(None if options.json else output)
     cluster = plan.chosen.store.cluster
     report.tell("checked", "this machine can enforce")
@@ -114,16 +120,19 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
             hint = f"do not rely on this node; see enforcer selftest, and if the hole stays, {REPORT_IT}"
             raise EnforcerError(f"this node is set up, but the gate has a hole: {some(holes)}", hint=hint)
         report.tell("checked", "the self-test finds no hole in the gate")
-        _tell_uses(client, report)
+        _tell_uses(client, plan, report)
         outcome = _hold.secure(options.socket, node.root)
         rebuilt = outcome.rebuilt
         for step in _hold.as_steps(outcome):
             report.tell(*step)
     if options.json:
         changed = plan.changes or bool(rebuilt)
-        output.json({"schema": 1, "changed": changed, "dry_run": options.dry_run, "done": report.done})
+        ending = protection.as_json(plan.protected.policy, plan.chosen)
+        output.json({"schema": 1, "changed": changed, "dry_run": options.dry_run, "done": report.done, **ending})
     else:
         output.line(for_terminal(_outcome(plan, rebuilt, dry_run=options.dry_run), 1024))
+        for line in () if options.dry_run else protection.last_lines(plan.protected.policy, plan.chosen):
+            output.line(line)
     return Exit.OK
 
 
@@ -174,27 +183,30 @@ def _lasting_file(key: str, typed: Path, root: Path) -> str:
 
 def _plan(options: Namespace, node: Node, client: Client) -> _Plan:
     """Check all, the quick things first. Raises EnforcerError, OSError."""
-    wanted = etcd_files.plan_settings(node.root, _store_keys(options, node.root))
+    keys = _store_keys(options, node.root)
+    wanted = etcd_files.plan_settings(node.root, keys, {})
+    has_joined = Path(wanted.chosen.paths.state_dir, ETCD_FILE).exists()
+    is_first = not has_joined or wanted.stated.get("kind") != StoreKind.ETCD
+    if is_first and (more := protection.settings_beside_pacemaker(node.root, wanted.file.path, has_session=True)):
+        wanted = etcd_files.plan_settings(node.root, keys, more)
     chosen = wanted.chosen
-    policy, kept = etcd_files.site_policy(chosen)
     starting.check_units(node.runner)
     found = etcd_checks.store(chosen)
     notes = [*etcd_checks.endpoints(chosen, found), *etcd_checks.machine(node.root)]
-    devices = this_node.devices(node.root, chosen)
     if found.members is not None:
         etcd_checks.name_is_free(chosen, found.members, node.root)
     elif not options.new:
         raise etcd_checks.no_such_cluster(chosen, found)
     if wanted.stated.get("cluster") != chosen.store.cluster:
-        etcd_checks.luns_are_free(chosen, found, devices)
+        etcd_checks.luns_are_free(chosen, found, this_node.devices(node.root, chosen))
     status = starting.status(client)
     moves = confirm_cluster.is_needed(chosen, client)
-    new = []
-    if not kept:
-        policy, first, warnings = _first_policy(chosen, found.members, devices, node.root)
-        new.append(first)  # before the settings: without it, the shipped policy refuses the LUNs that others see
-        notes += warnings
-    else:
+    others = OtherNodes(chosen.node.name, found.members.records if found.members else (), found.leases)
+    protected = protection.plan(options, node.root, chosen, others, is_first=is_first)
+    policy, devices, kept = protected.policy, protected.node.devices, [*protected.kept]
+    new = [*protected.files]  # before the settings: without it, the shipped policy refuses the LUNs that others see
+    notes += protected.notes
+    if not new:
         notes += etcd_checks.luns_have_rules(policy, found.members, chosen.node.name, devices)
         notes += etcd_checks.kept_policy(policy) if not status else ()
     notes += etcd_checks.other_clusters(chosen, found)
@@ -208,24 +220,7 @@ def _plan(options: Namespace, node: Node, client: Client) -> _Plan:
     if START_OURS[0] in commands:
         _check_restart(chosen, status, node)
     node.check_kernel(loaded=bool(status))
-    return _Plan(chosen, found.members, new, kept, moves, commands, notes)
-
-
-def _first_policy(
-    chosen: Settings, members: Members | None, devices: tuple[Device, ...], root: Path
-) -> tuple[Policy, Planned, list[str]]:
-    """Generate a policy as ``policy generate`` does, and return it with its file and its warnings."""
-    seen: dict[str, frozenset[str]] = {}
-    for name, luns in members.luns.items() if members else ():
-        if name != chosen.node.name:
-            seen |= {lun: seen.get(lun, frozenset()) | {name} for lun in luns}
-    survey = Survey(this_node.ThisNode(devices, seen, root=root))
-    content = generate.text(survey.groups, survey.left_out, survey.doubts).encode()
-    file = etcd_files.first_policy_file(chosen)
-    policy = parse.parse(content, str(file))
-    lines = tuple(f"rule {rule.id}, mode {rule.mode}: {' '.join(rule.match.device)}" for rule in policy.rules)
-    none = [] if policy.rules else ["no disk was found that could be shared, so the policy has no rule"]
-    return policy, Planned(file, content, lines=lines), [*survey.warnings, *none]
+    return _Plan(chosen, found.members, new, kept, moves, commands, notes, protected)
 
 
 def _commands(runner: Runner, status: Mapping[str, object], *, changed: bool, restarts: bool) -> tuple[Command, ...]:
@@ -256,6 +251,8 @@ def _check_restart(chosen: Settings, status: Mapping[str, object], node: Node) -
 
 
 def _show(plan: _Plan, report: _Report) -> None:
+    for stop in plan.protected.commands:
+        report.tell("run", shlex.join(stop))
     for file in plan.files:
         report.tell("write", file.path, file.lines)
     for command in (*[CONFIRM] * plan.moves, *map(shlex.join, plan.commands)):
@@ -265,6 +262,9 @@ def _show(plan: _Plan, report: _Report) -> None:
 
 
 def _carry_out(plan: _Plan, node: Node, report: _Report) -> None:
+    for command in plan.protected.commands:
+        Services(node.runner).run(command)
+        report.tell("ran", shlex.join(command))
     mask = os.umask(0o022)
     try:
         files.write(plan.files)
@@ -282,10 +282,14 @@ def _carry_out(plan: _Plan, node: Node, report: _Report) -> None:
         report.tell("ran", shlex.join(command))
 
 
-def _tell_uses(client: Client, report: _Report) -> None:
+def _tell_uses(client: Client, plan: _Plan, report: _Report) -> None:
     """Name the leases of this node, and the disks in use that have none or that need attention."""
+    begins = plan.protected.files and can_refuse(plan.protected.policy)
+    shared = {*(plan.protected.node.seen or ())} if begins else set()
     end = time.monotonic() + _LEASES_S
-    while (waiting := _without_lease(who := client.ask("who"))) and time.monotonic() < end:
+    while (waiting := _without_lease(who := client.ask("who"))) or _is_claimed(who, shared):
+        if time.monotonic() > end:
+            break
         time.sleep(0.5)
     for lease in mappings(who, "leases"):
         if text(mapping(lease, "holder"), "boot_id") == text(who, "boot_id"):
@@ -301,6 +305,13 @@ def _without_lease(who: Mapping[str, object]) -> list[str]:
     """List the guarded devices in use whose lease the daemon's next round may take."""
     used = (each for each in mappings(who, "devices") if text(each, "in_use") and not each.get("reader"))
     return [text(each, "name") for each in used if text(each, "state") not in ("unguarded", "live", "elsewhere")]
+
+
+def _is_claimed(who: Mapping[str, object], shared: Set[str]) -> bool:
+    """Tell whether a node has yet to give up its claim on one of these LUNs. Until then, this one is refused there."""
+    guarded = (each for each in mappings(who, "devices") if text(each, "state") != "unguarded")
+    devices = (each for each in guarded if any(name.partition("/")[0] in shared for name in texts(each, "resources")))
+    return any(texts(each, "claimed_by") or not texts(each, "seen_by") for each in devices)
 
 
 def _outcome(plan: _Plan, rebuilt: Sequence[str], *, dry_run: bool) -> str:

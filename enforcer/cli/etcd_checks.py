@@ -13,8 +13,8 @@ from enforcer.cli import node_checks, starting
 from enforcer.model.errors import BadConfiguration, EnforcerError, PrerequisiteMissing, StoreUnavailable
 from enforcer.model.findings import some
 from enforcer.model.lease import Holder
-from enforcer.model.resource import Device
-from enforcer.policy.engine import guards
+from enforcer.model.resource import LOOK_LOCAL, Device
+from enforcer.policy.engine import Facts, guards
 from enforcer.policy.match import has_rule
 from enforcer.policy.rules import MultiAttached, Policy, RuleMode
 from enforcer.settings import Settings
@@ -109,7 +109,7 @@ def kept_policy(policy: Policy) -> Iterator[str]:
     """Yield a note if the policy that is kept does more than to record, once the daemon starts."""
     if policy.all_audit:
         return
-    if not policy.rules:
+    if not policy.rules and policy.defaults.multi_attached is not MultiAttached.LEASE:
         yield "the policy has no rule, so its [defaults] decide on shared LUNs; for rules: enforcer policy generate"
     elif enforcing := [rule.id for rule in policy.rules if rule.mode is RuleMode.ENFORCE]:
         yield f"these rules enforce from the start: {some(enforcing, 8)}"
@@ -144,6 +144,12 @@ def other_clusters(chosen: Settings, found: Visit) -> Iterator[str]:
 
 def next_boot(policy: Policy, devices: Sequence[Device], root: Path) -> Iterator[str]:
     """Yield a note for each use of a guarded disk at boot that does not wait for the store."""
-    for use in early_uses(root, Site(), devices, lambda device, _: guards(policy, device).guarded, starts_daemon=True):
-        danger = f"{use.place} does not wait for etcd, so an enforcing rule may refuse {use.target} at boot"
+    leases = policy.defaults.multi_attached is MultiAttached.LEASE
+
+    def may_need_lease(device: Device, _: object) -> bool:
+        is_remote = bool(device.all_transports - LOOK_LOCAL)  # a node that joins later is likely to see it
+        return guards(policy, device, Facts(unproven=leases and is_remote)).guarded
+
+    for use in early_uses(root, Site(), devices, may_need_lease, starts_daemon=True):
+        danger = f"{use.place} does not wait for etcd, so the gate may refuse {use.target} at boot"
         yield f"{danger}; if the disk is shared: {use.remedy}"

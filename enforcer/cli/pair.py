@@ -19,9 +19,12 @@ from pathlib import Path
 from enforcer import settings
 from enforcer._control_client import Client
 from enforcer._planning import _boot_check, find_device, this_node
+from enforcer._planning.first_setup import policy_file
+from enforcer._planning.first_setup.other_nodes import OtherNodes
 from enforcer.audit.loose import mapping, text
-from enforcer.cli import _hold, _sanlock_checks, confirm_cluster, starting
+from enforcer.cli import _hold, _sanlock_checks, confirm_cluster, protection, starting
 from enforcer.cli.output import Output
+from enforcer.install.kubernetes import files
 from enforcer.install.pair import _links, disk, settings_file
 from enforcer.install.pair.services import START_OURS, Command, Services
 from enforcer.install.pair.settings_file import IO_TIMEOUT_S, Edit
@@ -46,6 +49,13 @@ class Step:
     lines: tuple[str, ...] = ()
 
 
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    steps: list[Step]
+    chosen: Settings
+    protected: protection.Protection
+
+
 def run(options: Namespace, output: Output, services: Services | None = None) -> int:
     """Returns the exit code. Raises EnforcerError."""
     _check_options(options)
@@ -54,13 +64,15 @@ def run(options: Namespace, output: Output, services: Services | None = None) ->
     now = settings.load(as_written=True)
     io_timeout_s = _io_timeout_s(options, now)
     device = choose_disk(options.pair, options.reserve, now)
+    watchdog = services.check()
+    plan = _plan(device, options, now, services)
     warnings = [
-        services.check(),
+        watchdog,
         *(f"{what}; {remedy}." for what, remedy in _sanlock_checks.of_version(services.runner)),
         *(f"{what}; {remedy}." for what, remedy in _links.warnings(device)),
-        *_boot_check.warnings_of(replace(now, store=replace(now.store, kind=StoreKind.SANLOCK))),
+        *_boot_check.warnings_of(plan.chosen, policy=plan.protected.policy),
     ]
-    steps = _plan(device, options, now, services)
+    steps = plan.steps
     shown = Output(sys.stderr) if options.json else output
     _show(steps, now.node.name, shown)
     shown.line(
@@ -68,12 +80,14 @@ def run(options: Namespace, output: Output, services: Services | None = None) ->
         "If a path or controller fails over more slowly, raise --io-timeout.",
         at_once=True,
     )
+    for note in (*(each.what for each in plan.protected.idle), *plan.protected.notes):
+        shown.line(f"Note: {for_terminal(note, 2048)}", at_once=True)
     for warning in filter(None, warnings):
         shown.line(f"Warning: {for_terminal(warning, 2048)}", at_once=True)
     if not options.yes:
         _ask(shown)
         agreed = steps
-        steps = _plan(device, options, settings.load(as_written=True), services)  # the answer may have taken hours
+        steps = _plan(device, options, settings.load(as_written=True), services).steps  # an answer can take hours
         if steps != agreed:
             raise EnforcerError("nothing was changed, because the node or the disk has changed", hint="run this again")
     if any(step.verb == "format" for step in steps):
@@ -90,17 +104,28 @@ def run(options: Namespace, output: Output, services: Services | None = None) ->
         shown.line(f"Warning: {for_terminal(note, 2048)}")
     if options.json:
         done = [*((_DONE[step.verb], step.what) for step in steps), *_hold.as_steps(outcome)]
-        output.json({"schema": 1, "done": [{"did": did, "what": what} for did, what in done]})
+        done += (("note", each) for each in plan.protected.notes)
+        ending = protection.as_json(plan.protected.policy, plan.chosen)
+        output.json({"schema": 1, "done": [{"did": did, "what": what} for did, what in done], **ending})
         return Exit.OK
-    output.line(f"{for_terminal(now.node.name)} has joined as host id {options.host_id}.")
-    output.line("Once a rule guards your LUNs, see whether they can be reserved: enforcer reservation test DEVICE")
+    state, takeover = protection.last_lines(plan.protected.policy, plan.chosen)
+    output.line(f"{for_terminal(now.node.name)} has joined as host id {options.host_id}. {state}")
+    output.line("See whether your LUNs can be reserved: enforcer reservation test DEVICE")
     if options.host_id == disk.FIRST_HOST:
         masks = [word for mask in options.reserve for word in ("--reserve", mask)]
         timeout = ["--io-timeout", f"{io_timeout_s}s"] if io_timeout_s != IO_TIMEOUT_S else []
+        exempt = [word for name in options.exempt or () for word in ("--exempt", _lasting(name, plan))]
+        more = [*exempt, *["--audit"] * options.audit]
         link = _links.own_link(device) or device
-        command = shlex.join(["enforcer", "setup", "--pair", link, "--host-id", "2", *masks, *timeout])
+        command = shlex.join(["enforcer", "setup", "--pair", link, "--host-id", "2", *masks, *timeout, *more])
         output.line(f"On the other node, unless you have done so:\n    {for_terminal(command, 4096)}")
+    output.line(takeover)
     return Exit.OK
+
+
+def _lasting(name: str, plan: _Plan) -> str:
+    """Name a disk as the other node knows it."""
+    return policy_file.typed(name, plan.protected.node).masks[0]
 
 
 def choose_disk(typed: str, masks: Sequence[str], now: Settings) -> str:
@@ -138,8 +163,8 @@ def _io_timeout_s(options: Namespace, now: Settings) -> int:
     raise UsageError(f"--io-timeout takes whole seconds from 1 to 60, not {typed!r}", hint=hint)
 
 
-def _plan(device: str, options: Namespace, now: Settings, services: Services) -> list[Step]:
-    """The steps that are missing. The settings come late, because enforcerd does not start with a blank disk."""
+def _plan(device: str, options: Namespace, now: Settings, services: Services) -> _Plan:
+    """List the steps that are missing. The settings come late, because enforcerd does not start with a blank disk."""
     from enforcer.cluster.sanlock import initialise
     from enforcer.cluster.sanlock.area import Area
 
@@ -162,22 +187,31 @@ def _plan(device: str, options: Namespace, now: Settings, services: Services) ->
 
     io_timeout_s = _io_timeout_s(options, now)
     wanted = settings_file.of_pair(device, options.host_id, options.reserve, io_timeout_s)
-    edit = settings_file.edit(Path(settings.DEFAULT_PATH), now, wanted)
+    file, area = Path(settings.DEFAULT_PATH), Area(device, now.store.cluster)
+    before = now.store.kind is StoreKind.SANLOCK
+    blank = disk.is_blank(area, now.node.name, options.host_id, joined_before=before)
+    nodes, leases = ([], ()) if blank else disk.told(area)
+    is_first = not before or all(each.holder.node != now.node.name for each in nodes)
+    more = protection.settings_beside_pacemaker(services.root, file, has_session=False) if is_first else {}
+    edit = settings_file.edit(file, now, {**wanted, **more})
     written = settings.parse(edit.text, str(edit.file), private=True)
     moves = confirm_cluster.is_needed(written, Client(options.socket))
-    before = now.store.kind is StoreKind.SANLOCK
-    blank = disk.is_blank(Area(device, now.store.cluster), now.node.name, options.host_id, joined_before=before)
+    others = OtherNodes(now.node.name, nodes, leases)
+    protected = protection.plan(options, services.root, written, others, is_first=is_first)
     *first, last = services.start_sanlock()
-    return [
+    steps = [
+        *commands(protected.commands),
         *write(services.sanlock_options()),
         *write(services.sanlock_name()),
         *commands(first),
         Step("run", shlex.join(last), partial(start_sanlock, last)),
         *([Step("format", device, make)] if blank else []),
+        *(Step("write", str(each.path), partial(files.write, [each]), each.lines) for each in protected.files),
         *write(edit),
         *([Step("run", CONFIRM, confirm)] if moves else []),
         *commands(START_OURS),
     ]
+    return _Plan(steps, written, protected)
 
 
 def _show(steps: Sequence[Step], node: str, output: Output) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The settings that make a node keep its leases in etcd, and the place of its first policy."""
+"""The settings that make a node keep its leases in etcd."""
 
 from __future__ import annotations
 
@@ -13,13 +13,8 @@ from enforcer.install import layout
 from enforcer.install.kubernetes.files import Planned
 from enforcer.install.pair import settings_file
 from enforcer.model.errors import BadConfiguration
-from enforcer.policy import parse
 from enforcer.policy.document import Problem, parse_bytes, read_bytes
-from enforcer.policy.rules import Defaults, Policy
 from enforcer.settings import Settings, SettingsErrors, Store, StoreKind
-
-_FIRST_POLICY = "10-site.toml"
-_SHIPPED_POLICY = "90-default.toml"
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,8 +26,8 @@ class NewSettings:
     stated: Mapping[str, object]
 
 
-def plan_settings(root: Path, wanted: Mapping[str, object]) -> NewSettings:
-    """Put these keys into [store]. They replace the way to etcd, but never another store or cluster.
+def plan_settings(root: Path, wanted: Mapping[str, object], more: settings_file.Values) -> NewSettings:
+    """Put these keys into [store], and add ``more``. They replace the way to etcd, but never another store or cluster.
 
     The old file need not be in order, because these keys may be all that it lacks. Raises EnforcerError, OSError.
     """
@@ -52,14 +47,14 @@ def plan_settings(root: Path, wanted: Mapping[str, object]) -> NewSettings:
         hint = "correct --cluster; or, to move this node, run enforcer drain, set cluster there, and run this again"
         raise BadConfiguration(f"{file}:{line} has chosen the cluster {cluster!r}", hint=hint)
     new = {("store", key): value for key, value in wanted.items() if not _agrees(stated.get(key), value)}
-    edit = settings_file.with_values(file, old.decode(), new)
+    edit = settings_file.with_values(file, old.decode(), {**new, **more})
     try:
         chosen = settings.parse(edit.text, str(file), private=file.exists() and not file.stat().st_mode & 0o077)
     except SettingsErrors as error:
         first = error.problems[0]
         what = f"{file} would be invalid with these options: {first.message}"
         raise BadConfiguration(what, hint=f"{first.remedy}; enforcer setup --help lists the options") from None
-    return NewSettings(chosen, Planned(file, edit.text.encode() if new else old, lines=edit.lines), stated)
+    return NewSettings(chosen, Planned(file, edit.text.encode() if edit.lines else old, lines=edit.lines), stated)
 
 
 def _agrees(stated: object, wanted: object) -> bool:
@@ -67,20 +62,3 @@ def _agrees(stated: object, wanted: object) -> bool:
     if isinstance(stated, list) and isinstance(wanted, list):
         return {str(url).removesuffix("/") for url in stated} == {url.removesuffix("/") for url in wanted}
     return stated == wanted
-
-
-def site_policy(chosen: Settings) -> tuple[Policy, list[Path]]:
-    """Load the policy, and list the files that the site has written. Raises EnforcerError."""
-    directories = chosen.paths.policy_dirs
-    policy = parse.load(directories)
-    files = [Path(file) for file in policy.files]
-    others = [file for file in files if file != Path(directories[0], _SHIPPED_POLICY)]
-    if others or (not policy.rules and policy.defaults == Defaults()):  # else the shipped file itself is edited
-        files = others
-    first = first_policy_file(chosen)
-    return policy, files or ([first] if os.path.lexists(first) else [])  # an empty file is not among those of a policy
-
-
-def first_policy_file(chosen: Settings) -> Path:
-    """Name the file of a generated policy."""
-    return Path(chosen.paths.policy_dirs[-1], _FIRST_POLICY)

@@ -35,6 +35,8 @@ After an upgrade:
 
 def run(options: Namespace, output: Output) -> int:
     """Returns the exit code. Raises EnforcerError."""
+    if options.exempt and not options.etcd and (options.pair is None or options.kubernetes):
+        raise UsageError("--exempt needs --etcd or --pair", hint='or write a rule with mode = "off" (docs/disks.md)')
     if options.hold or options.no_hold:
         from enforcer.cli import _hold
 
@@ -47,8 +49,8 @@ def run(options: Namespace, output: Output) -> int:
         _refuse_stray_options(options)
         _refuse_options_of_etcd(Namespace(**{**vars(options), "dry_run": False}))
         return _fstab.run(options, output)
-    if options.dir:
-        raise UsageError("--dir needs --fstab", hint="add --fstab, or leave it out")
+    if options.dir and not (options.etcd and options.dry_run):
+        raise UsageError("--dir needs --fstab, or --etcd with --dry-run", hint="add that, or leave it out")
     if options.etcd:
         from enforcer.cli import etcd
 
@@ -58,16 +60,17 @@ def run(options: Namespace, output: Output) -> int:
         from enforcer.cli import kubernetes
 
         return kubernetes.run(options, output)
-    _refuse_audit(options)
     if options.pair is not None:
         from enforcer.cli import pair
 
         return pair.run(options, output)
+    if options.audit:
+        raise UsageError("--audit needs --etcd, --pair or --kubernetes", hint="add one, or leave it out")
     _refuse_stray_options(options)
     if options.boot_option:
         return boot_option.run(options, output)
     if options.yes:
-        said = "--yes needs --boot-option, --fstab, --hold or --pair"
+        said = "--yes needs --boot-option, --etcd, --fstab, --hold or --pair"
         raise UsageError(said, hint="leave it out: nothing else is asked")
     return _put_files(options, output)
 
@@ -120,12 +123,6 @@ def _refuse_options_of_etcd(options: Namespace) -> None:
     for name in _OF_ETCD:
         if getattr(options, name) not in (None, False):
             raise UsageError(f"--{name.replace('_', '-')} needs --etcd", hint="add --etcd URL..., or leave it out")
-
-
-def _refuse_audit(options: Namespace) -> None:
-    if options.audit:
-        hint = "--etcd always begins in mode audit; enforcer policy generate prints rules in mode audit"
-        raise UsageError("--audit needs --kubernetes", hint=hint)
 
 
 def _refuse_stray_options(options: Namespace) -> None:

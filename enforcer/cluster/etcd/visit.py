@@ -14,11 +14,12 @@ from enforcer.cluster.etcd.access import EtcdAccess
 from enforcer.cluster.etcd.api import Etcd, get, get_prefix, get_written, if_created_at, put
 from enforcer.cluster.etcd.client import HEADERS, EtcdUnusable
 from enforcer.cluster.etcd.http1 import Connection, Endpoint
-from enforcer.cluster.etcd.records import Layout, read_holder, read_seen
+from enforcer.cluster.etcd.records import Layout, read_holder, read_lease, read_seen
 from enforcer.cluster.etcd.same_cluster import SameCluster
 from enforcer.cluster.etcd.tls import Tls, TlsFiles
 from enforcer.model import disk_facts
 from enforcer.model.errors import BadConfiguration, EnforcerError
+from enforcer.model.lease import Lease, NodeRecord
 from enforcer.settings import Store
 
 _ANSWER_S = 8.0
@@ -33,6 +34,7 @@ class Members:
 
     luns: Mapping[str, frozenset[str]]
     live: Mapping[str, str]
+    records: tuple[NodeRecord, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +49,7 @@ class Visit:
     silent: Mapping[str, str]
     others: Mapping[str, Members]
     knows_others: bool  # all of them could be read
+    leases: tuple[Lease, ...]  # unless the node has joined already
 
 
 async def visit(store: Store, node: str, state_dir: Path) -> Visit:
@@ -63,7 +66,8 @@ async def visit(store: Store, node: str, state_dir: Path) -> Visit:
         members = await _members(etcd, layout) if keys else None
         is_member = members is not None and node in members.luns
         others, is_whole = ({}, False) if is_member else await _other_clusters(etcd, store.cluster)
-        return Visit(members, silent, others, is_whole)
+        (pairs,) = ((),) if is_member else (await etcd.read([get_prefix(layout.resources)], budget_s=_ANSWER_S)).ranges
+        return Visit(members, silent, others, is_whole, tuple(read_lease(layout, pair).lease for pair in pairs))
     except EtcdUnusable:
         if urls := await _client_urls(store):
             what = f"{store.endpoints[0]} is etcd's peer port, which serves no clients"
@@ -115,9 +119,11 @@ async def _ask_each(store: Store) -> dict[str, str]:
 
 async def _members(etcd: Etcd, layout: Layout) -> Members:
     seen, sessions = (await etcd.read([get_prefix(layout.seens), get_prefix(layout.nodes)], budget_s=_ANSWER_S)).ranges
-    luns = {read_holder(layout, layout.seens, pair).node: disk_facts.read(read_seen(pair)[0]).luns for pair in seen}
     holders = (read_holder(layout, layout.nodes, pair) for pair in sessions)
-    return Members(luns, {holder.node: holder.boot_id for holder in holders})
+    live = {holder.node: holder.boot_id for holder in holders}
+    told = ((read_holder(layout, layout.seens, pair), *read_seen(pair)) for pair in seen)
+    records = tuple(NodeRecord(holder, policy, entries, holder.node in live) for holder, entries, policy in told)
+    return Members({each.holder.node: disk_facts.read(each.luns).luns for each in records}, live, records)
 
 
 async def _other_clusters(etcd: Etcd, own: str) -> tuple[dict[str, Members], bool]:

@@ -14,6 +14,7 @@ from enforcer.cluster.sanlock import records
 from enforcer.cluster.sanlock.area import Area, Delta
 from enforcer.install.pair import _links
 from enforcer.model.errors import EnforcerError, UsageError
+from enforcer.model.lease import Lease, NodeRecord
 from enforcer.model.resource import Device
 from enforcer.policy import spellings
 
@@ -72,6 +73,14 @@ def is_blank(area: Area, node: str, host_id: int, *, joined_before: bool) -> boo
         hint = 'if it is the right disk, see docs/sanlock.md, "Damaged records": the other node may still hold leases'
         raise EnforcerError(f"{area.device} is blank, but this node was set up with it before", hint=hint)
     return not ours
+
+
+def told(area: Area) -> tuple[list[NodeRecord], tuple[Lease, ...]]:
+    """Read the nodes and the leases of an area that is not blank. A node is live until it leaves the lock space."""
+    image = area.read()
+    found = records.load(image.body)
+    joined = {number for number, delta in image.deltas.items() if delta.timestamp}
+    return [NodeRecord(x.holder, x.policy, x.luns, x.host_id in joined) for x in found.nodes.values()], found.leases
 
 
 def check_writable(device: str) -> None:

@@ -64,6 +64,10 @@ class Services:
     def runner(self) -> Runner:
         return self._runner
 
+    @property
+    def root(self) -> Path:
+        return self._root
+
     def check(self) -> str:
         """Check that the units are installed, and that there is a watchdog. Returns a warning, or ""."""
         names = ("wdmd", "sanlock", *OURS)

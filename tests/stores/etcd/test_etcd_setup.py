@@ -3,10 +3,12 @@
 
 from __future__ import annotations
 
+import errno
 import io
 import itertools
 import json
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -15,6 +17,7 @@ import uuid
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 from lab_cluster import EtcdServer
@@ -22,6 +25,7 @@ from lab_day import enforcer, fits
 from lab_lease_nodes import ROOT, until
 from lab_tls import PASSWORD, Secured, put, secured
 
+from enforcer import __file__ as enforcer_file
 from enforcer import settings
 from enforcer._control_client import Client
 from enforcer.audit.loose import mappings
@@ -89,7 +93,7 @@ class Host:
             self.stop()
             program = [sys.executable, ROOT / "tests/stores/whole_node.py", self.place, "/no/sanlock"]
             environment = {**os.environ, "PYTHONPATH": str(ROOT)}
-            self._daemons = subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, env=environment)
+            self._daemons = subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment)
         return 0, ""
 
     def _check_kernel(self, **_: bool) -> None:
@@ -114,6 +118,13 @@ class Host:
             node = setup.Node(self.root, self._systemctl, self._check_kernel, lambda _: self.holes)
             assert setup.run(options, Output(said), node) == Exit.OK
         return said.getvalue()
+
+    def ask(self, *question: str) -> Any:
+        """Put a question to ``whole_node.py``. Its first line only names its code."""
+        assert self._daemons and self._daemons.stdin and self._daemons.stdout
+        self._daemons.stdin.write(f"{json.dumps(question)}\n".encode())
+        self._daemons.stdin.flush()
+        return next(each for each in map(json.loads, self._daemons.stdout) if each != enforcer_file)
 
     def changes(self, *words: object) -> bool:
         answer = json.loads(self.set_up(*words, "--json"))
@@ -170,10 +181,13 @@ def test_one_node_founds_a_cluster_with_its_disk_mounted_and_the_next_one_joins(
     assert "etcd has no cluster san-1; " in one.refusal(*join)
 
     said = one.set_up(*join, "--new")
-    assert f"holds   {LUN}\n" in said and "node-1 has created the cluster san-1" in said
-    assert list(server.records("/enforcer/san-1/res/")) == [f"/enforcer/san-1/res/{LUN}//node-1"]
+    assert "node-1 has created the cluster san-1" in said
+    assert not server.records("/enforcer/san-1/res/"), "its disk is private so far"
     assert one.file.read_text().startswith("# The site's own comment.\n") and one.store().renew_s == 0.6
-    assert [rule.mode for rule in parse.load([one.policy]).rules] == ["audit"]
+    policy = parse.load([one.policy])
+    assert (policy.rules, policy.defaults.multi_attached) == ((), "lease")
+    assert said.splitlines()[-1].startswith("A dead node's disks become free only when it has booted again")
+    assert "has a policy that enforces" in one.refusal(*join, "--audit")
     before = one.files()
     assert not one.changes(*join, "--new") and not one.changes(*join, "--dry-run")
     assert one.files() == before and one.ran == ["restart", "enable"]
@@ -190,8 +204,49 @@ def test_one_node_founds_a_cluster_with_its_disk_mounted_and_the_next_one_joins(
         two.set_up(*join)
     two.holes = []
     assert "there was nothing to change" in two.set_up(*join)
-    assert "also seen by node-1" in two.policy.read_text()
+    assert two.policy.read_text() == one.policy.read_text()
+    until(lambda: server.records("/enforcer/san-1/res/"), "the mounted disk gets no lease")
+    assert list(server.records("/enforcer/san-1/res/")) == [f"/enforcer/san-1/res/{LUN}//node-1"]
     assert len(server.records("/enforcer/san-1/node/")) == 2
+
+
+def test_one_command_on_each_node_refuses_the_second_mount(host, server) -> None:
+    one, two = host("node-1"), host("node-2")
+    join = ("--etcd", server.url, "--cluster", "san-1")
+    one.set_up(*join, "--new")
+    assert one.ask("mount") == 0
+    two.set_up(*join)
+    assert two.ask("mount") == errno.EBUSY
+    assert two.ask("typed", "status").startswith("Protected: the gate guards 1 device, and nothing needs attention")
+    one.ask("umount")
+    assert two.ask("mount") == 0
+
+
+def test_a_node_joins_a_trial_and_says_so_and_a_second_run_does_not_end_it(host, server: Members) -> None:
+    one, two = host("node-1"), host("node-2")
+    join = ("--etcd", server.url, "--cluster", "san-1")
+    assert "It only records" in one.set_up(*join, "--new", "--audit")
+    until(lambda: "1a" in str(server.records("/enforcer/san-1/seen/")), "its guards are not published")
+    assert "the live nodes only record (node-1)" in two.set_up(*join)
+    for node in (one, two):
+        assert not node.changes(*join)
+        assert [rule.mode for rule in parse.load([node.policy]).rules] == ["audit"]
+
+
+def test_a_node_that_has_mounted_the_disk_of_another_does_not_join(host, server: Members) -> None:
+    join = ("--etcd", server.url, "--cluster", "san-1")
+    host("node-1", mounted=True).set_up(*join, "--new")
+    until(lambda: re.search("use:data|/res/", str(server.records("/enforcer/san-1/"))), "its use is not published")
+    said = host("node-2", mounted=True).refusal(*join)
+    assert "sd0 is mounted at /sd0 here, and node-1 uses the same disk" in said and "unprotected" in said
+
+
+def test_a_member_without_a_policy_gets_none(host, server: Members) -> None:
+    node = host()
+    join = ("--etcd", server.url, "--cluster", "san-1", "--new")
+    node.set_up(*join)
+    node.policy.unlink()
+    assert not node.changes(*join) and not node.policy.exists()
 
 
 @pytest.mark.thorough
@@ -225,7 +280,7 @@ def test_a_dry_run_shows_the_steps_and_changes_neither_node_nor_store(host, serv
     (node.root / "etc/fstab").write_text("/dev/sd0 /srv ext4 defaults 0 2\n/dev/sd0 /mnt ext4 noauto 0 2\n")
     (node.root / "etc/crypttab").write_text("db /dev/sd0\n")
     before = node.files()
-    words = ("--etcd", server.url, "--cluster", "san-1", "--new", "--dry-run")
+    words = ("--etcd", server.url, "--cluster", "san-1", "--new", "--dry-run", "--audit")
     said = node.set_up(*words)
     assert f"write   {node.policy}\n" in said and '[store] cluster = "san-1"' in said and "run     systemctl" in said
     assert "/etc/fstab:1 does not wait for etcd" in said and "/etc/fstab:2" not in said
@@ -286,7 +341,6 @@ def test_a_mistake_of_the_node_changes_nothing(host, etcd: EtcdServer) -> None:
         ("--etcd http://127.0.0.1:1 --cluster a/b", "is not a name"),
         ("--etcd http://127.0.0.1:1 --cluster a\udcff", "has a character"),
         ("--etcd http://127.0.0.1:1 --cluster a --kubernetes", "cannot be used with --kubernetes"),
-        ("--etcd http://127.0.0.1:1 --cluster a --audit", "cannot be used with --audit"),
         ("--etcd https://127.0.0.1:1 --cluster a", "need the authorities"),
         ("--etcd https://127.0.0.1:1 --cluster a --ca /no/such", "--ca names no file: /no/such"),
         ("--etcd https://127.0.0.1:1 --cluster a --ca {root}/tmp/ca.pem", "may be gone then"),
@@ -368,5 +422,5 @@ def test_a_node_joins_with_tls_and_a_login_and_each_wrong_part_is_named(host, gu
     assert "grant-permission ROLE readwrite --prefix /enforcer/read-only/" in said
 
     guarded.grant("/enforcer/test-1/")
-    said = node.set_up(*where, *ca, *cert, *login)
+    said = node.set_up(*where, *ca, *cert, *login, "--audit")  # a trial leases its disk at once
     assert f"holds   {LUN}\n" in said and PASSWORD not in said + node.file.read_text()

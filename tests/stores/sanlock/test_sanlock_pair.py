@@ -28,7 +28,9 @@ from enforcer.install.pair.services import OPTIONS, Services
 from enforcer.model.errors import Exit
 from enforcer.model.lease import Claim, Granted, Holder
 from enforcer.model.resource import ResourceId
+from enforcer.policy import parse
 from enforcer.settings import membership
+from tools.lab.images import CHECKOUT
 from tools.lab.sanlock import program
 
 DEBIAN = '# Use -w 0 if you have no wdmd\nsanlock_opts="-w 0"\n'
@@ -48,7 +50,10 @@ class Node:
         for path, text in ((OPTIONS, DEBIAN), ("dev/watchdog", "")):
             (self.root / path).parent.mkdir(parents=True)
             (self.root / path).write_text(text)
-        self.file.write_text(f'[node]\nname = "{name}"\n[store]\ncluster = "{disk.name}"\n')
+        self.policy = self.root / "policy.d/10-site.toml"
+        self.policy.parent.mkdir()
+        paths = f'[paths]\npolicy_dirs = ["{CHECKOUT}/policy", "{self.policy.parent}"]\n'
+        self.file.write_text(f'[node]\nname = "{name}"\n[store]\ncluster = "{disk.name}"\n{paths}')
         self.ran: list[str] = []
         self.answers = {"is-enabled": "disabled", "cat": ""}
         self.states = ["loaded"] * 6
@@ -72,7 +77,8 @@ class Node:
         return enforcer("setup", "--pair", self._disk.device, "--host-id", host_id, "--reserve", "wwn-0x5*", *more)
 
     def untouched(self) -> bool:
-        return not self.ran and "sanlock" not in self.file.read_text() and (self.root / OPTIONS).read_text() == DEBIAN
+        is_set = self.ran or self.policy.exists() or 'kind = "sanlock"' in self.file.read_text()
+        return not is_set and (self.root / OPTIONS).read_text() == DEBIAN
 
 
 @pytest.fixture
@@ -117,6 +123,8 @@ def test_only_the_first_node_formats_and_both_can_run_it_again(disk: Disk, one: 
         "enable --now enforcerd",
     ]
     assert (one.root / OPTIONS).read_text() == DEBIAN.replace('"-w 0"', '"-w 1"')
+    assert parse.load([one.policy]).defaults.multi_attached == "lease"
+    assert after.splitlines()[-1].startswith("A dead node's disks become free when another node needs them")
     made = first_token(disk)
     assert two.set_up(2, "--yes").code == Exit.OK
     for host_id, node in enumerate((one, two), 1):
@@ -127,11 +135,24 @@ def test_only_the_first_node_formats_and_both_can_run_it_again(disk: Disk, one: 
     assert first_token(disk) == made
 
 
+def test_a_trial_is_asked_for_on_both_nodes_and_a_second_run_keeps_it(one: Node) -> None:
+    assert "--reserve 'wwn-0x5*' --audit\n" in one.set_up(1, "--yes", "--audit").out
+    assert "It only records" in one.set_up(1, "--yes").out
+    assert parse.load([one.policy.parent]).defaults.multi_attached == "audit"
+
+
+def test_a_stop_comes_before_any_step(one: Node) -> None:
+    (one.root / "proc/7").mkdir(parents=True)
+    (one.root / "proc/7/comm").write_text("pacemaker-remot\n")
+    one.file.write_text(one.file.read_text() + '[cluster]\nview = "pacemaker"\n')
+    assert "this node is unprotected" in one.set_up(1, "--yes").err and one.untouched()
+
+
 @pytest.mark.soak
 def test_a_node_of_another_cluster_is_told_that_it_moves(one: Node, monkeypatch) -> None:
     monkeypatch.setattr(units, "requiring", lambda _: [])
     paths = "[paths]\n" + "".join(f'{name} = "{one.root}/{name}"\n' for name in ("run_dir", "state_dir", "bpffs"))
-    one.file.write_text(one.file.read_text() + paths)
+    one.file.write_text(one.file.read_text().replace("[paths]\n", paths))
     membership.remember(settings.parse(f'{paths}[store]\nkind = "etcd"\nendpoints = ["http://192.0.2.1:2379"]\n'))
     (one.root / "run_dir" / membership.FILE).unlink()  # as a reboot does
     assert "run    enforcer store confirm" in one.set_up(1, "--yes").out
@@ -205,7 +226,7 @@ def test_the_io_timeout_reaches_the_disk_the_settings_and_the_other_node(disk: D
     for wrong in ("0s", "1.5s", "2m", "soon", ""):
         assert "whole seconds from 1 to 60" in one.set_up(1, "--yes", "--io-timeout", wrong).err and one.untouched()
     said = one.set_up(1, "--yes", "--io-timeout", "5").out
-    assert "over 15 s can be evicted" in said and said.endswith("--io-timeout 5s\n")
+    assert "over 15 s can be evicted" in said and "--io-timeout 5s\n" in said
     assert one.set_up(1, "--yes").code == Exit.OK
     assert settings.load(one.file).store.io_timeout_s == Area(disk.device, disk.name).deltas()[2].io_timeout_s == 5
 
