@@ -12,13 +12,13 @@ from pathlib import Path
 from enforcer import settings
 from enforcer.chart.values import Values
 from enforcer.install import layout
-from enforcer.install.kubernetes.files import Planned, first_rule
+from enforcer.install.kubernetes.files import Planned, first_rule, stated_defaults
 from enforcer.install.node import Root
 from enforcer.install.pair import settings_file
 from enforcer.model.errors import BadConfiguration
 from enforcer.policy import parse
 from enforcer.policy.document import LocatedErrors, parse_bytes
-from enforcer.policy.rules import Implicit, Policy, RuleMode
+from enforcer.policy.rules import Implicit, Policy, RuleMode, can_refuse
 from enforcer.settings import Settings
 
 _NO_RULE = "# This node had a policy before the Helm chart came, so the chart has added no rule.\n"
@@ -26,13 +26,14 @@ _NO_RULE = "# This node had a policy before the Helm chart came, so the chart ha
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """The result of the values. ``rule`` is None if ``setup --kubernetes --audit`` is to write the first one."""
+    """The result of the values. ``rule`` is None if ``setup --kubernetes`` is to write the first one."""
 
     chosen: Settings
     policy: Policy
     settings: Planned
     rule: Planned | None
     before: Policy | None  # the node's policy so far, unless it has a mistake
+    begins_trial: bool  # that first rule only records
 
     @property
     def lacks_rule(self) -> bool:
@@ -61,6 +62,7 @@ def plan(root: Root, values: Values) -> Configuration:
     path = directories[-1] / layout.KUBERNETES_POLICY.stem
     policy = _with_rule(directories, path.name, values.policy)
     rule: Planned | None
+    begins_trial = False
     if values.policy:
         if not parse_bytes(values.policy.encode(), "policy").data:
             hint = "correct that; the node keeps the policy that it has"
@@ -71,12 +73,12 @@ def plan(root: Root, values: Values) -> Configuration:
     elif _is_overruled(policy, parse.parse(first_rule(audit=True))):
         rule = Planned(path, _NO_RULE.encode())
     else:
-        rule = None
-        policy = _with_rule(directories, path.name, first_rule(audit=True))
+        rule, begins_trial = None, values.audit or _is_on_trial(policy)
+        policy = _with_rule(directories, path.name, first_rule(audit=begins_trial))
     before = None
     with contextlib.suppress(parse.PolicyErrors):
         before = parse.load(directories)
-    return Configuration(chosen, policy, Planned(file, text.encode()), rule, before)
+    return Configuration(chosen, policy, Planned(file, text.encode()), rule, before, begins_trial)
 
 
 def _with_rule(directories: list[Path], name: str, text: str) -> Policy:
@@ -100,11 +102,11 @@ def _is_overruled(own: Policy, first: Policy) -> bool:
         return True
     if any(rule.mode is RuleMode.ENFORCE or first.rule(rule.id) for rule in own.rules):
         return True
-    written = (file for file in own.files if Path(file).name != "90-default.toml")  # a package leaves that one
-    tables = (parse_bytes(Path(file).read_bytes(), file).data.get("defaults") for file in written)
-    stated = {key for table in tables if isinstance(table, dict) for key in table}
-    return any(
-        getattr(own.defaults, key) != getattr(first.defaults, key)
-        for key in ("multi_attached", "unknown")
-        if key in stated or getattr(own.defaults, key) != getattr(Policy().defaults, key)
-    )
+    stated = stated_defaults(own) & {"multi_attached", "unknown"}
+    return any(getattr(own.defaults, key) != getattr(first.defaults, key) for key in stated)
+
+
+def _is_on_trial(own: Policy) -> bool:
+    """True if the node's own policy records, or lets disks pass that the first rule's default would not."""
+    lenient = not can_refuse(own) or own.defaults.unknown is Implicit.PERMIT
+    return lenient or any(rule.mode is RuleMode.AUDIT for rule in own.rules)

@@ -101,12 +101,12 @@ def install(host: Host, tree: str, wanted: Values) -> None:
     host.run("systemd-sysusers", "mount-enforcer.conf")
     host.run("systemd-tmpfiles", "--create", "mount-enforcer.conf")
     host.run("systemctl", "daemon-reload")
-    _bring_into_force(host, wanted, first_rule=planned.rule is None)
+    _bring_into_force(host, wanted, audit=planned.begins_trial)
     trees.tidy()
     _warn_of_next_boot(host)
 
 
-def _bring_into_force(host: Host, wanted: Values, *, first_rule: bool) -> None:
+def _bring_into_force(host: Host, wanted: Values, *, audit: bool) -> None:
     restart = host.root.at(_RESTART)
     reload = host.root.at(_RELOAD)
     if restart.exists():
@@ -119,7 +119,7 @@ def _bring_into_force(host: Host, wanted: Values, *, first_rule: bool) -> None:
     if is_off(host.root.at("/")) or host.root.at(f"{Paths().run_dir}/{DETACHED}").exists():
         raise EnforcerError("the gate is off on this node, and the pod leaves it so", hint="there: enforcer on")
     kubeconfig = [f"--kubeconfig={wanted.kubeconfig}"] if wanted.kubeconfig else []
-    host.run(_ENFORCER, "setup", "--kubernetes", *kubeconfig, *(["--audit"] if first_rule else []))
+    host.run(_ENFORCER, "setup", "--kubernetes", *kubeconfig, *(["--audit"] if audit else []))
 
 
 def _warn_of_next_boot(host: Host) -> None:

@@ -18,6 +18,7 @@ class Values:
     settings: Mapping[str, Mapping[str, object]] = field(default_factory=dict)
     kubeconfig: str = ""
     remove: bool = False
+    audit: bool = False
 
 
 def parse(text: str, node: str) -> Values:

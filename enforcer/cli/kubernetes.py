@@ -15,7 +15,9 @@ from pathlib import Path
 
 from enforcer._control_client import Client
 from enforcer._next_boot import tables
-from enforcer._planning import _boot_check, this_node
+from enforcer._planning import _boot_check, this_node, written_by_all
+from enforcer._planning.first_setup import policy_file
+from enforcer._planning.first_setup.other_nodes import OtherNodes
 from enforcer.audit.loose import mapping, text
 from enforcer.cli import _hold, confirm_cluster, starting
 from enforcer.cli.output import Output
@@ -33,8 +35,11 @@ from enforcer.model.errors import (
     UsageError,
 )
 from enforcer.model.escape import for_terminal
+from enforcer.model.findings import some
+from enforcer.model.lease import NodeRecord
 from enforcer.model.left_out import LEFT_OUT
 from enforcer.model.resource import Device
+from enforcer.policy import generate, parse
 from enforcer.policy.document import read_bytes
 from enforcer.policy.engine import guards
 from enforcer.policy.rules import Policy, RuleMode
@@ -46,9 +51,12 @@ RULE = "kubernetes"  # the id in the shipped policy file
 _OF_A_POD = re.compile(rb"/plugins/[^/]+[.][^/]+/|/pods/[^/]+/volume")
 _NO_ROTATION = "the {proof} is embedded in {file}, so its copy does not rotate; run this again after each renewal"
 _ONLY_RECORDS = (
-    f"the rule {RULE} only records; to enforce it: enforcer audit ready {RULE} && enforcer policy promote {RULE}, "
-    "then remove [defaults] from its file, and run enforcer policy reload"
+    f"the rule {RULE} only records, so this node is unprotected; to enforce it: enforcer policy promote --all"
 )
+_TAKEOVER = (
+    "A dead node's disks become free when it has booted again, or when you give its Node the taint out-of-service."
+)
+_EXEMPTIONS = "60-exempt.toml"
 _LIKE_A_SECRET = re.compile(r"[\w+=-]{20,}")
 _NO_SYSTEMD = "systemd does not run, so nothing was started; start enforcer-keeper and enforcerd before the kubelet"
 _OWN_RULE = (
@@ -73,6 +81,12 @@ def _ask_identity(store: Store) -> tuple[str, list[str]]:
     return asyncio.run(api.identity(store))
 
 
+def _ask_nodes(store: Store) -> list[NodeRecord]:
+    from enforcer.cluster.kubernetes import visit
+
+    return asyncio.run(visit.live_nodes(store))
+
+
 @dataclass(frozen=True, slots=True)
 class Node:
     """The files below ``root``, and the ways to systemctl and the API server. Without systemd, ``runner`` is None."""
@@ -81,6 +95,7 @@ class Node:
     runner: Runner | None
     ask_server: Callable[[Store, str], str] = _ask_server
     ask_identity: Callable[[Store], tuple[str, list[str]]] = _ask_identity
+    ask_nodes: Callable[[Store], list[NodeRecord]] = _ask_nodes
 
 
 def run(options: Namespace, output: Output, node: Node | None = None) -> int:
@@ -95,13 +110,22 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
             access = replace(access, node=kubeconfig.node_of(f"the credential of {file}", *node.ask_identity(store)))
     audit = options.audit
     chosen, policy, planned = files.plan(node.root, access, process.unit, audit=audit)
-    notes = _check_rule(node.root, chosen, policy, planned[-1].path, audit=audit)
+    notes: list[str] = []
+    is_first = not planned[-1].path.exists()
+    with _on_trial(access, chosen.store) as store:
+        node.ask_server(store, access.node)
+        others = OtherNodes(access.node, node.ask_nodes(store) if is_first and not audit else (), ())
+    if others.only_record(parse.parse(files.first_rule(audit=True)).digest):
+        audit = True
+        chosen, policy, planned = files.plan(node.root, access, process.unit, audit=audit)
+        notes.append(f"the live nodes only record ({some(others.live)}), so this one does too")
+    notes += _check_rule(node.root, chosen, policy, planned[-1].path, audit=audit)
+    if is_first:
+        planned[-1:-1] = _exemptions(node.root, chosen, policy, planned[-1].path.with_name(_EXEMPTIONS))
     notes += _boot_check.warnings_of(chosen, node.root, policy)
     for proof, copied in (("client certificate", access.cert), ("token", access.token_file)):
         if isinstance(copied, bytes):
             notes.append(_NO_ROTATION.format(proof=proof, file=file))
-    with _on_trial(access, chosen.store) as store:
-        node.ask_server(store, access.node)
     new = [each for each in planned if not each.is_there()]
     client = Client(options.socket)
     moves = confirm_cluster.is_needed(chosen, client)
@@ -140,6 +164,7 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
         output.json({"schema": 1, "done": done})
     elif node.runner:
         output.line(f"{access.node} has joined. Its leases show in: kubectl get diskleases")
+        output.line(_TAKEOVER)
     return Exit.OK
 
 
@@ -172,6 +197,16 @@ def _this_node() -> Node:
         return Node(Path("/"), None)
     starting.check_unbound()
     return Node(Path("/"), run_command)
+
+
+def _exemptions(root: Path, chosen: Settings, policy: Policy, file: Path) -> list[files.Planned]:
+    """Plan a file for the disks that all nodes write. A header alone does not count, because any pod can write one."""
+    node = this_node.ThisNode(this_node.devices(root, chosen), None, root=root)
+    found = written_by_all.search(node, among=policy_file.can_have_rule).found
+    proven = [each for each in found if each.proof]
+    text = generate.exemptions_text(policy_file.exemptions(policy, proven), (rule.id for rule in policy.rules))
+    lines = tuple(each.sentence for each in proven)
+    return [files.Planned(file, text.encode(), lines=lines)] if text and not file.exists() else []
 
 
 def _check_rule(root: Path, chosen: Settings, policy: Policy, file: Path, *, audit: bool) -> list[str]:

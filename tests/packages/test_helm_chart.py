@@ -55,11 +55,11 @@ def test_the_chart_has_the_whole_manifest_and_helm_keeps_all_of_it(helm: Helm) -
 def test_the_pod_gets_the_values_as_they_were_written(helm: Helm) -> None:
     policy = '# {{ fail "x" }} $(NODE) <no value> "\\n\' é \U0001f4be\n---\nkind: Pod\n\t\n'
     settings = {"daemon": {"number": 12_000_000, "list": ["a: b"]}}
-    text = pod_of(helm, policy=policy, settings=settings, removeFrom=["n1"])["metadata"]["annotations"][
+    text = pod_of(helm, policy=policy, audit=True, settings=settings, removeFrom=["n1"])["metadata"]["annotations"][
         f"{GROUP}/values"
     ]
     assert repr(values.parse(text, "n1").settings["daemon"]["number"]) == "12000000"
-    assert values.parse(text, "n1") == values.Values(policy, settings, remove=True)
+    assert values.parse(text, "n1") == values.Values(policy, settings, remove=True, audit=True)
 
 
 def test_the_default_values_ask_for_nothing_and_name_the_image_of_this_version(helm: Helm) -> None:

@@ -20,8 +20,8 @@ from enforcer.linux import atomic_file
 from enforcer.model.errors import BadConfiguration
 from enforcer.policy import parse
 from enforcer.policy.document import Problem, parse_bytes, read_bytes
-from enforcer.policy.generate import LENIENT_DEFAULTS
-from enforcer.policy.rules import Policy
+from enforcer.policy.generate import LEASE_DEFAULTS, LENIENT_DEFAULTS
+from enforcer.policy.rules import Defaults, Policy
 from enforcer.settings import SETTINGS, Settings, SettingsErrors, Store, StoreKind
 
 TIMES = {"ttl": "40s", "renew": "10s"}  # as a kubelet renews its own Lease
@@ -143,13 +143,27 @@ def _policy(directories: Sequence[str], *, audit: bool) -> tuple[Policy, Planned
         raise BadConfiguration("[paths] policy_dirs is empty, so no rule can be added", hint="remove that line")
     path = Path(directories[-1], layout.KUBERNETES_POLICY.stem)
     policy = parse.load([*directories, *([] if path.exists() else [layout.KUBERNETES_POLICY])])
-    return policy, _unless_there(path, first_rule(audit=audit))
+    is_stated = not path.exists() and "multi_attached" in stated_defaults(parse.load(directories))
+    return policy, _unless_there(path, first_rule(audit=audit, leases=not is_stated))
 
 
-def first_rule(*, audit: bool) -> str:
-    """The text of a new policy file. Raises OSError."""
+def first_rule(*, audit: bool, leases: bool = True) -> str:
+    """Write the text of a new policy file. ``leases``: with the default for other disks. Raises OSError."""
     text = layout.KUBERNETES_POLICY.read_text(encoding="utf-8")
-    return text.replace('= "enforce"', '= "audit"') + f"\n{LENIENT_DEFAULTS}" if audit else text
+    rule = text.removesuffix(f"\n{LEASE_DEFAULTS}")
+    if audit:
+        return rule.replace('= "enforce"', '= "audit"') + f"\n{LENIENT_DEFAULTS}"
+    return text if leases else rule
+
+
+def stated_defaults(policy: Policy) -> set[str]:
+    """Name the keys of [defaults] that the site has chosen. Raises OSError."""
+    written = (file for file in policy.files if Path(file).name != "90-default.toml")  # a package leaves that one
+    tables = (parse_bytes(Path(file).read_bytes(), file).data.get("defaults") for file in written)
+    changed = (
+        key for key in ("multi_attached", "unknown") if getattr(policy.defaults, key) != getattr(Defaults(), key)
+    )
+    return {*changed, *(key for table in tables if isinstance(table, dict) for key in table)}
 
 
 @contextlib.contextmanager

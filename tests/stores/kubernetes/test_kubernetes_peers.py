@@ -4,6 +4,8 @@
 from __future__ import annotations
 
 import random
+import time
+from types import SimpleNamespace
 
 import pytest
 from lab_asking import play
@@ -11,7 +13,8 @@ from lab_block_nodes import released_node
 from lab_kubernetes import sweep
 from lab_states import entries
 
-from enforcer.cluster.kubernetes import absences, neighbours, ring
+from enforcer._planning.first_setup.other_nodes import OtherNodes
+from enforcer.cluster.kubernetes import absences, neighbours, ring, visit
 from enforcer.cluster.kubernetes.own_record import SEES
 from enforcer.health import peers
 from enforcer.model.clock import boot_ns
@@ -99,6 +102,21 @@ def test_in_one_sweep_each_node_finds_a_node_that_does_not_enforce_and_then_the_
         await tell(first, Gate.OFF, a=ENFORCE)  # as enforcerd --detach, after which it does no more
         await site.sweeps()
         assert await site.findings() == [{("peer-unguarded", names[0])}] * 4
+
+    play(site, scenario)
+
+
+def test_a_new_node_reads_whether_the_running_ones_only_record(site, monkeypatch):
+    async def others():
+        return OtherNodes("new", await visit.live_nodes(site.cluster.access_of("new")), ())
+
+    async def scenario(_):
+        first, _ = await site.boot(2, a=AUDIT)
+        assert (await others()).only_record()
+        await tell(first, a=ENFORCE)
+        assert (found := await others()).live == ["node-0", "node-1"] and not found.only_record()
+        monkeypatch.setattr(visit, "time", SimpleNamespace(time=lambda: time.time() + 3600))
+        assert (await others()).live == []
 
     play(site, scenario)
 

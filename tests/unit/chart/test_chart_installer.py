@@ -23,7 +23,7 @@ from enforcer.chart.pod import Next
 from enforcer.chart.trees import Trees
 from enforcer.chart.visit import Visit
 from enforcer.install import layout
-from enforcer.install.kubernetes.files import ORDER
+from enforcer.install.kubernetes.files import ORDER, first_rule
 from enforcer.install.node import Root
 from enforcer.model.errors import EnforcerError, StoreUnavailable
 from enforcer.policy import parse
@@ -31,12 +31,12 @@ from tools.packaging import deb, tree
 from tools.rig.machine import Machine
 
 ENFORCING = layout.KUBERNETES_POLICY.read_text()
-AUDITING = ENFORCING.replace('"enforce"', '"audit"')
+AUDITING = first_rule(audit=True)
 RULE = f"{layout.POLICY}/70-kubernetes.toml"
 DEFAULTS = {"policy": "", "settings": {}, "kubeconfig": "", "remove": False, "removeFrom": []}
 ETCD = "30 1 8:33 / /var/lib/etcd rw - ext4 /dev/sdc1 rw\n"
 READER = "31 1 8:49 / /var/lib/kubelet/plugins/kubernetes.io/csi/a/b/globalmount ro - ext4 /dev/sdd1 ro\n"
-SAN = ENFORCING.replace('= "kubernetes"', '= "san"')
+SAN = first_rule(audit=False, leases=False).replace('= "kubernetes"', '= "san"')
 
 
 class Killed(BaseException):
@@ -84,8 +84,8 @@ class Node:
             return 0, json.dumps({"findings": self.findings})
         if "setup" in command:
             self.put(ORDER, "")
-        if "--audit" in command:
-            self.put(RULE, AUDITING)
+        if "setup" in command and not self.root.at(RULE).exists():
+            self.put(RULE, first_rule(audit="--audit" in command))
         return 0, ""
 
     def _installer(self, name: str) -> tuple[int, str]:
@@ -129,14 +129,21 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     return Node(tmp_path)
 
 
-def test_a_new_node_begins_in_mode_audit_and_needs_nothing_of_ours_below_usr(node: Node) -> None:
+def test_a_new_node_enforces_and_needs_nothing_of_ours_below_usr(node: Node) -> None:
     assert node.visit()[:2] == (Next.REST, "Installed")
-    assert node.commands[-2] == "enforcer setup --kubernetes --audit"
+    assert node.commands[-2] == "enforcer setup --kubernetes"
     assert node.files("usr") == {}
     units = node.files("etc/systemd/system")
     commands = [line for text in units.values() for line in text.splitlines() if line.startswith("Exec")]
     assert f"ExecStart=/bin/sh {places.CURRENT}/lib/enforcer/start daemon 3" in commands
     assert [line for line in commands if "/usr/" in line] == []
+
+
+@pytest.mark.parametrize("audit", [True, False])
+def test_the_value_audit_decides_only_for_a_new_node(node: Node, audit: bool) -> None:
+    for value in (audit, not audit):
+        assert node.visit(audit=value)[1] == "Installed"
+        assert node.text(RULE) == first_rule(audit=audit)
 
 
 def test_the_generator_finds_its_early_copy(node: Node) -> None:
@@ -154,7 +161,7 @@ def test_a_node_needs_no_copy_of_the_shipped_defaults() -> None:
 
 
 def test_a_new_policy_is_reloaded_and_default_values_keep_it(node: Node) -> None:
-    node.visit()
+    node.visit(audit=True)
     node.visit(policy=ENFORCING)
     assert "enforcer policy reload" in node.commands and "restart" not in node.commands
     for name in "12":
@@ -185,8 +192,8 @@ def test_default_values_do_not_weaken_a_policy_in_another_file(node: Node, own: 
 
 @pytest.mark.parametrize(
     "own",
-    [SAN.replace('"enforce"', '"audit"'), '[defaults]\ndeadline = "10s"\n', '[defaults]\nunknown = "permit"\n'],
-    ids=["rule", "deadline", "lenient"],
+    [SAN.replace('"enforce"', '"audit"'), '[defaults]\nunknown = "permit"\n'],
+    ids=["rule", "lenient"],
 )
 def test_a_node_whose_own_policy_asks_for_no_refusal_begins_in_mode_audit(node: Node, own: str) -> None:
     node.put(f"{layout.POLICY}/80-site.toml", own)
@@ -195,12 +202,11 @@ def test_a_node_whose_own_policy_asks_for_no_refusal_begins_in_mode_audit(node: 
     assert (node.text(RULE), node.text(f"{layout.POLICY}/80-site.toml")) == (AUDITING, own)
 
 
-def test_a_node_with_only_an_exemption_gets_the_first_rule(node: Node) -> None:
-    node.put(
-        f"{layout.POLICY}/05-own.toml", ENFORCING.replace('"enforce"', '"off"').replace('= "kubernetes"', '= "own"')
-    )
+@pytest.mark.parametrize("own", [SAN.replace('"enforce"', '"off"'), '[defaults]\ndeadline = "10s"\n'])
+def test_a_node_with_only_an_exemption_or_a_deadline_enforces(node: Node, own: str) -> None:
+    node.put(f"{layout.POLICY}/05-own.toml", own)
     node.visit()
-    assert node.text(RULE) == AUDITING
+    assert node.text(RULE) == ENFORCING
 
 
 @pytest.mark.parametrize(

@@ -27,7 +27,9 @@ from enforcer.install.kubernetes import certificate, files, kubeconfig, kubelet
 from enforcer.linux import atomic_file
 from enforcer.lost.named import Named, write_named
 from enforcer.model.errors import EnforcerError, Exit
+from enforcer.model.lease import Holder, NodeRecord
 from enforcer.policy import generate, parse
+from enforcer.policy.generated import PolicyFile
 from enforcer.settings import membership
 from tools.rig.machine import Machine
 
@@ -45,7 +47,7 @@ NODE_1 = identity()
 
 def joined(root: Path) -> JoinedNode:
     server = {"ask_server": lambda *_: "it answers", "ask_identity": lambda _: ("system:node:node-1", ["system:nodes"])}
-    return JoinedNode(root, SERVER, AUTHORITY.cert_pem.bytes(), NODE_1, **server)
+    return JoinedNode(root, SERVER, AUTHORITY.cert_pem.bytes(), NODE_1, ask_nodes=lambda _: [], **server)
 
 
 @pytest.fixture
@@ -300,11 +302,34 @@ def test_with_audit_it_refuses_nothing_and_a_promotion_leads_to_the_usual_policy
     (rule,), defaults = policy()
     assert (rule.mode, defaults) == ("audit", parse.parse(generate.LENIENT_DEFAULTS).defaults) and defaults != usual[1]
     for again in (said, node.set_up(), node.set_up("--audit")):
-        assert "enforcer policy promote kubernetes" in again and "enforcer policy reload" in again
+        assert "enforcer policy promote --all" in again
         assert policy()[0] == (rule,)
     assert enforcer("policy", "promote", "kubernetes", "--dir", node.rules).code == Exit.OK
-    file.write_text(file.read_text().partition("[defaults]")[0])
+    (ended := PolicyFile(str(file), file.read_bytes())).end_defaults()
+    file.write_bytes(ended.content())
     assert policy() == usual and "promote" not in node.set_up()
+
+
+@pytest.mark.parametrize(("peers", "mode"), [("", "enforce"), ("aa", "audit"), ("ae", "enforce")])
+def test_a_node_joins_a_trial_only_if_all_live_nodes_are_in_it(node: JoinedNode, peers: str, mode: str) -> None:
+    digests = (parse.parse(files.first_rule(audit=each == "a")).digest for each in peers)
+    records = [NodeRecord(Holder(f"n{at}", "boot", ""), digest, (), True) for at, digest in enumerate(digests)]
+    node.more["ask_nodes"] = lambda _: records
+    assert ("the live nodes only record" in node.set_up()) == (mode == "audit")
+    assert [rule.mode for rule in parse.load([node.rules]).rules] == [mode]
+
+
+@pytest.mark.parametrize(("own", "default"), [("", "lease"), ('[defaults]\nmulti_attached = "refuse"\n', "deny")])
+def test_the_default_leases_unless_the_site_has_chosen_one(node: JoinedNode, own: str, default: str) -> None:
+    node.put("etc/enforcer/policy.d/80-site.toml", own)
+    node.set_up()
+    assert parse.load([node.rules]).defaults.multi_attached == default
+
+
+def test_a_disk_of_sbd_is_exempt_from_the_rule(tmp_path: Path) -> None:
+    three_luns(Machine(tmp_path)).write("etc/default/sbd", "SBD_DEVICE=/dev/sdc\n")
+    (node := joined(tmp_path)).set_up()
+    assert [(x.id, x.mode) for x in parse.load([node.rules]).rules] == [("sbd", "off"), ("kubernetes", "enforce")]
 
 
 def test_with_audit_a_network_disk_of_the_node_itself_gets_only_a_note(tmp_path: Path) -> None:
@@ -380,7 +405,8 @@ def test_doctor_notices_another_name_and_a_kubelet_that_does_not_wait(node: Join
     [
         ("--kubernetes --pair x", Exit.USAGE),
         ("--kubeconfig x", Exit.USAGE),
-        ("--audit --pair x", Exit.USAGE),
+        ("--audit", Exit.USAGE),
+        ("--kubernetes --exempt sda", Exit.USAGE),
         ("--kubernetes", Exit.NO_PERMISSION),
     ],
 )

@@ -125,14 +125,14 @@ def test_a_node_that_cannot_enforce_says_why_and_its_pod_is_ready(release: Relea
     site = release.site
     site.sh(TWO, "mv /dev/fuse /dev/no-fuse")
     start_writer(site, "writer", ONE, release.claim)
-    release.apply(settings=PATIENT)
+    release.apply(audit=True, settings=PATIENT)
     release.wait_rolled_out()
     assert release.events("CannotEnforce") == {TWO: "this node cannot enforce: /dev/fuse is not there (modprobe fuse)"}
     assert "CannotEnforce" in site.plane.kubectl("describe", "node", TWO)
     assert site.sh(TWO, f"{ALL_FILES} | diff /root/files -") == ""
 
 
-def test_a_node_begins_in_mode_audit_under_a_writing_pod(release: Release) -> None:
+def test_with_audit_a_node_begins_a_trial_under_a_writing_pod(release: Release) -> None:
     site = release.site
     assert list(release.events("Installed")) == [ONE]
     assert release.labelled() == []

@@ -13,8 +13,11 @@ image:
 imagePullSecrets: []
 
 # The text of /etc/enforcer/policy.d/70-kubernetes.toml. If it is empty, a node keeps the policy that it has,
-# and a new node begins in mode audit.
+# and a new node enforces the shipped one.
 policy: ""
+
+# Without a policy: whether a new node begins with a trial, in which it only records. It changes no other node.
+audit: false
 
 # Keys of enforcer.toml, by section, as in {keeper: {progress_timeout: 30s}}. A node keeps all other keys.
 settings: {}

@@ -7,6 +7,7 @@
 {{- if kindIs "map" $keys }}{{ $_ := set $settings $section $keys }}{{ end }}
 {{- end }}
 {{- $values := dict "settings" $settings "policy" (.policy | default "") "kubeconfig" (.kubeconfig | default "") }}
+{{- if .audit }}{{ $_ := set $values "audit" true }}{{ end }}
 {{- $_ := set $values "remove" (.remove | default false) }}
 {{- set $values "removeFrom" (.removeFrom | default list) | toJson }}
 {{- end }}
