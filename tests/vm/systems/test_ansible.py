@@ -213,7 +213,7 @@ def running_site(kernel: str, place: Path) -> Iterator[Site]:
         (place / "known_hosts").write_text("".join(keys))
         nodes["node-1"].run(f"mount /dev/sda1 /san && systemd-run -u writer sh -c '{WRITER}'", 120, check=True)
         own = {"mount_enforcer_package": "", "mount_enforcer_etcd": [f"https://{address}"]}
-        yield Site(list(nodes.values()), place, secrets, FIRST | SETTINGS | own | {"mount_enforcer_enforce": True})
+        yield Site(list(nodes.values()), place, secrets, FIRST | SETTINGS | own)
     finally:
         lab.stop()  # ssh's master connections end with the machines
 

@@ -213,11 +213,34 @@ def test_a_new_lun_that_is_not_promoted_stays_refused(site: Site, report: str) -
     assert site.files() == before and len(site.ran(".*policy reload")) == 1
 
 
+@pytest.mark.parametrize(("enforce", "options"), [("", ""), (False, " --audit"), ("no", " --audit"), (True, "")])
+def test_a_new_node_enforces_unless_the_variable_is_false(site: Site, enforce: object, options: str) -> None:
+    for node in NODES:
+        site.leave_cluster(node)
+    assert site.play(enforce=enforce, exempt=["wwn-0x5a"])
+    assert site.ran(f"enforcer setup .*--cluster=san-1 --exempt=wwn-0x5a{options}(?: --new)?$") == [*NODES]
+
+
+def test_a_second_run_and_a_node_that_joins_protected_ones_begin_no_trial(site: Site) -> None:
+    site.leave_cluster("node-2")
+    assert site.play(enforce=False) and site.ran(".*(?:--audit|promote)") == []
+
+
+def test_a_new_node_enforces_an_own_policy_and_is_judged_by_it_first(site: Site) -> None:
+    for node in NODES:
+        site.leave_cluster(node)
+    assert site.play(policy=["10-site.toml"]) and "audit" not in str(site.files())
+    for node in NODES:
+        first, *_ = re.findall(f"^{node} enforcer setup .*", (site.place / "calls").read_text(), re.MULTILINE)
+        assert re.search(r"policy.d --dir=\S+/10-site.toml --dry-run", first)
+
+
 def test_an_own_policy_only_records_until_the_variable_enforces(site: Site) -> None:
     for node in NODES:
         site.leave_cluster(node)
-    assert site.play(policy=["10-site.toml"], **LOGIN)
-    assert sum('mode = "audit"' in text for text in site.files().values()) == 2
+    for enforce in (False, ""):
+        assert site.play(policy=["10-site.toml"], enforce=enforce, **LOGIN)
+        assert sum('mode = "audit"' in text for text in site.files().values()) == 2
     assert site.play(policy=["10-site.toml"], enforce=True, **LOGIN)
     assert sum('mode = "audit"' in text for text in site.files().values()) == 0
 

@@ -20,7 +20,8 @@ mount_enforcer_password: ""
 
 mount_enforcer_settings: {}
 mount_enforcer_policy: []
-mount_enforcer_enforce: false
+mount_enforcer_enforce: ""
+mount_enforcer_exempt: []
 mount_enforcer_add_luns: false
 mount_enforcer_fstab: false
 mount_enforcer_hold: false

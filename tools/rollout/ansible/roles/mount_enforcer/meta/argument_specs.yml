@@ -67,13 +67,17 @@ argument_specs:
         type: raw
         default: {}
       mount_enforcer_policy:
-        description: Files NN-name.toml and templates NN-name.toml.j2 on the controller. If empty, rules are generated.
+        description: Files NN-name.toml and templates NN-name.toml.j2 on the controller. If empty, the set-up writes one.
         type: raw
         default: []
       mount_enforcer_enforce:
-        description: Whether the trial in mode audit ends. False does not take a node back to it.
+        description: If empty, a new node enforces. If false, it begins with a trial. True ends a trial, and nothing takes a node back to one.
         type: raw
-        default: false
+        default: ""
+      mount_enforcer_exempt:
+        description: The disks that all nodes write by design, for the first set-up of a node without mount_enforcer_policy.
+        type: raw
+        default: []
       mount_enforcer_add_luns:
         description: Whether shared LUNs without a rule get a generated one. It has no effect with mount_enforcer_policy.
         type: raw

@@ -8,11 +8,8 @@
     # A forgotten variable must not end the protection, and a new node must not be the only one that lacks it.
     _mount_enforcer_policy_texts: >-
       {{ _mount_enforcer_site_policy | combine({_mount_enforcer_audit_file: _mount_enforcer_audit_text}
-         if _mount_enforcer_given.policy and not _mount_enforcer_given.enforce and (
-           _mount_enforcer_audit_file in _mount_enforcer_there
-           or (_mount_enforcer_may_record
-               and ansible_play_batch | map('extract', hostvars, '_mount_enforcer_enforces') is not any))
-         else {}) }}
+         if _mount_enforcer_given.policy and not _mount_enforcer_given.enforce and _mount_enforcer_stays_on_trial else {}) }}
+    _mount_enforcer_set_up_enforces: false
 
 # The next boot is judged by the node's settings. Here only setup writes etcd into them, so the node records until then.
 - name: Hold back the policy of a new node

@@ -61,7 +61,7 @@
           {%-   set _ = lines.append('skipped: ' ~ each.rule ~ ': ' ~ each.message ~ '; ' ~ each.remedy) -%}
           {%- endfor -%}
           {{ lines + (['The generated rules are now one, ' ~ done.joined ~ '.'] if done.get('joined') and done.files else [])
-             + (['The generated [defaults] has ended.'] if done.get('defaults_ended') else [])
+             + (['The trial has ended.'] if done.get('defaults_ended') else [])
              + _mount_enforcer_promoted.stderr_lines | reject('search', 'warning: ') | list }}
       failed_when: _mount_enforcer_promoted.rc != 0
       when:

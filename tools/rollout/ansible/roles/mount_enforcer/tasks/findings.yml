@@ -7,7 +7,8 @@
       node: "{{ (_mount_enforcer_status.stdout | from_json).node | default(inventory_hostname) }}"
       is_early: "{{ _mount_enforcer_is_early }}"
       # The trial is there to find faults, so they do not stop it.
-      must_enforce: "{{ _mount_enforcer_given.enforce and not ansible_check_mode }}"
+      must_enforce: >-
+        {{ (_mount_enforcer_given.enforce or (_mount_enforcer_set_up_enforces and not _mount_enforcer_is_member)) and not ansible_check_mode }}
 
 - name: Note whether this is the last batch
   ansible.builtin.set_fact:

@@ -26,6 +26,8 @@
     _mount_enforcer_runs: "{{ _mount_enforcer_told.store.kind | default('') == 'etcd' }}"
     _mount_enforcer_is_member: "{{ _mount_enforcer_has_joined }}"
     _mount_enforcer_enforces: "{{ _mount_enforcer_told.guarded.enforce | default(0) > 0 }}"
+    _mount_enforcer_records: >-
+      {{ _mount_enforcer_told.guarded.audit | default(0) > 0 or _mount_enforcer_paths | select('eq', _mount_enforcer_audit_file) | list | length > 0 }}
     # A member whose daemon does not tell may be past its trial.
     _mount_enforcer_may_record: "{{ not _mount_enforcer_has_joined or _mount_enforcer_told.guarded.audit | default(0) > 0 }}"
     # An earlier play may have ended between the writing and the reload.

@@ -18,12 +18,19 @@
     msg: "{{ _mount_enforcer_no_cluster }} {{ _mount_enforcer_setup.stderr_lines | reject('search', 'add --new') | join(' ') }}"
   when: _mount_enforcer_setup.rc | default(0) != 0
 
+- name: Note whether the node enforces
+  ansible.builtin.set_fact:
+    _mount_enforcer_set_up_enforces: "{{ (_mount_enforcer_setup.stdout | from_json).enforces | default(false) }}"
+  when: _mount_enforcer_setup is not skipped
+
 - name: Show the notes of the set-up
   ansible.builtin.debug:
     msg: "{{ _mount_enforcer_notes }}"
   vars:
     _mount_enforcer_notes: >-
-      {{ (_mount_enforcer_setup.stdout | from_json).done | selectattr('did', 'eq', 'note') | map(attribute='what') | list }}
+      {{ _mount_enforcer_answer.done | selectattr('did', 'eq', 'note') | map(attribute='what') | list
+         + ([_mount_enforcer_answer.takeover] if _mount_enforcer_answer.changed and 'takeover' in _mount_enforcer_answer else []) }}
+    _mount_enforcer_answer: "{{ _mount_enforcer_setup.stdout | from_json }}"
   when:
     - _mount_enforcer_setup is not skipped
     - _mount_enforcer_notes | length > 0

@@ -14,7 +14,7 @@
       {%-     set read, fits, kind = text or 'present', text in ['', 'present', 'absent'], 'present or absent' -%}
       {%-   elif name == 'wait' -%}
       {%-     set read, fits, kind = text | int(180), text is match('[0-9]*([.]0)?$'), 'a number of seconds' -%}
-      {%-   elif name in ['etcd', 'policy'] -%}
+      {%-   elif name in ['etcd', 'policy', 'exempt'] -%}
       {%-     set items = value | select | list if value | type_debug == 'list'
                           else text | regex_replace(_mount_enforcer_list_marks, '') | regex_findall(_mount_enforcer_word) -%}
       {%-     set read = items | map('trim') | list -%}
@@ -23,13 +23,15 @@
       {%-     set read, fits, kind = text, value is string or value is not iterable, 'one string' -%}
       {%-   endif -%}
       {%-   set _ = given.update({name: read}) -%}
+      {%-   set _ = given.update({'trial': not read and (value is false or text != '')} if name == 'enforce' else {}) -%}
       {%-   set _ = given.wrong.extend([] if fits else ['mount_enforcer_' ~ name ~ ' must be ' ~ kind ~ '.']) -%}
       {%- endfor -%}
       {{ given }}
   vars:
     _mount_enforcer_list_marks: '^\[(?=.*\]$)|\]$'
     _mount_enforcer_word: '[^\s,"'']+'
-    _mount_enforcer_names: "{{ _mount_enforcer_switches + ['state', 'wait', 'etcd', 'policy', 'package', 'version', 'cluster', 'founder', 'username'] }}"
+    _mount_enforcer_names: >-
+      {{ _mount_enforcer_switches + ['state', 'wait', 'etcd', 'policy', 'exempt', 'package', 'version', 'cluster', 'founder', 'username'] }}
     _mount_enforcer_written: >-
       {{ dict(_mount_enforcer_names | zip(query('ansible.builtin.vars', *_mount_enforcer_names | map('regex_replace', '^', 'mount_enforcer_')))) }}
 

@@ -41,15 +41,17 @@ _mount_enforcer_no_cluster: >-
   etcd has no cluster {{ _mount_enforcer_given.cluster }}. Correct mount_enforcer_cluster. To create a new cluster,
   name a host of the play in mount_enforcer_founder, and run the play once without --limit and serial.
   No host of that play may have joined a cluster before.
-# A disk that looks local is known as shared only once a second node reports it.
-_mount_enforcer_is_early: "{{ not (_mount_enforcer_given.policy or _mount_enforcer_is_member or _mount_enforcer_is_one_batch) }}"
+# Only for a new node that has joined a trial: a disk that looks local is known as shared once a second node reports it.
+_mount_enforcer_is_early: >-
+  {{ not (_mount_enforcer_given.policy or _mount_enforcer_is_member or _mount_enforcer_is_one_batch or _mount_enforcer_set_up_enforces) }}
 _mount_enforcer_not_promoted: >-
   The rules of a new node stay in mode audit with serial or --limit, because other nodes may not have joined.
   Run the play again once they have.
 # During the trial, the command has no disk by which to judge the lines of fstab. A later promotion could break the boot.
 _mount_enforcer_may_hold: >-
   {{ (_mount_enforcer_runs or not ansible_check_mode)
-     and (_mount_enforcer_enforces or _mount_enforcer_policy_enforces or (_mount_enforcer_given.enforce and not _mount_enforcer_is_early)) }}
+     and (_mount_enforcer_enforces or _mount_enforcer_policy_enforces or _mount_enforcer_set_up_enforces
+          or (_mount_enforcer_given.enforce and not _mount_enforcer_is_early)) }}
 _mount_enforcer_failed: >-
   {{ ansible_play_batch | map('extract', hostvars) | selectattr('_mount_enforcer_has_failed', 'true')
      | map(attribute='inventory_hostname') | list + ansible_play_hosts_all | difference(ansible_play_hosts) }}
@@ -88,7 +90,28 @@ _mount_enforcer_setup_command: >-
   {%-     set _ = words.append('--' ~ key | replace('_', '-') ~ '=' ~ _mount_enforcer_moved.get(value, value)) -%}
   {%-   endif -%}
   {%- endfor -%}
+  {%- if _mount_enforcer_is_first and not _mount_enforcer_given.policy -%}
+  {%-   set _ = words.extend(_mount_enforcer_given.exempt | map('regex_replace', '^', '--exempt=') | list) -%}
+  {%-   set _ = words.extend(['--audit'] if _mount_enforcer_begins_trial else []) -%}
+  {%- endif -%}
   {{ words }}
+# The set-up of a package before 0.7.0 always begins a trial, and lacks the options for anything else.
+_mount_enforcer_is_first: >-
+  {{ not _mount_enforcer_is_member and (_mount_enforcer_wanted_version or _mount_enforcer_installed) is not match('0[.][0-6][.]') }}
+# The policy by which the dry run judges a new node: that which will be in force at the end of the play.
+_mount_enforcer_final_policy: >-
+  {%- set files = _mount_enforcer_site_policy if _mount_enforcer_held_back is not skipped else _mount_enforcer_policy_texts -%}
+  {{ ['--dir=/usr/lib/enforcer/policy.d'] + files | sort | map('regex_replace', '^', '--dir=' ~ _mount_enforcer_stage.path) | list
+     if _mount_enforcer_is_first and _mount_enforcer_given.policy else [] }}
+# A new node must not be the only one that lacks the protection.
+_mount_enforcer_begins_trial: >-
+  {{ _mount_enforcer_given.trial and ansible_play_batch | map('extract', hostvars, '_mount_enforcer_enforces') is not any }}
+# The site's own policy only records until mount_enforcer_enforce is true, if it did so before.
+_mount_enforcer_stays_on_trial: >-
+  {{ _mount_enforcer_audit_file in _mount_enforcer_there
+     or (_mount_enforcer_may_record and ansible_play_batch | map('extract', hostvars, '_mount_enforcer_enforces') is not any
+         and (_mount_enforcer_given.trial
+              or ansible_play_hosts_all | map('extract', hostvars) | selectattr('_mount_enforcer_records', 'true') | list | length > 0)) }}
 
 # The findings that make a node unhealthy. Those about other nodes, or about the mode audit, do not.
 _mount_enforcer_faults:
