@@ -42,12 +42,13 @@ def test_a_backslash_continues_a_command() -> None:
     assert page.steps("```console\n# ls \\\n    -l\ntotal 0\n```", "p.md") == [Command(2, "", "ls -l", ["total 0"])]
 
 
-def test_getting_started_takes_four_commands_and_no_edit_until_a_node_enforces() -> None:
+def test_getting_started_takes_one_command_of_ours_and_no_edit_until_a_node_enforces() -> None:
     steps = page.steps((CHECKOUT / "docs/getting-started.md").read_text(), "docs/getting-started.md")
     assert all(isinstance(step, Command) for step in steps)
     for node in ("node-1", "node-2"):
         typed = [step.text for step in steps if isinstance(step, Command) and step.node in ("", node)]
-        assert "enforcer policy promote --all" in typed[:4]
+        assert [text.split()[1] for text in typed[:3] if text.startswith("enforcer")] == ["setup"]
+        assert not any("policy" in text for text in typed)
 
 
 @pytest.mark.parametrize(

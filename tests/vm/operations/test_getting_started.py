@@ -165,16 +165,15 @@ def test_a_second_set_up_changes_nothing_and_other_endpoints_take_no_restart(rea
 
 
 @pytest.mark.usefixtures("seen")
-def test_a_lun_is_added_as_the_manual_says(reader: Reader) -> None:
-    name = "docs/enforcing.md"
+def test_the_promotion_of_an_older_script_succeeds_and_changes_nothing(reader: Reader) -> None:
+    for node in reader.nodes:
+        assert json.loads(reader.sh(node, "enforcer policy promote --all --json"))["files"] == []
+
+
+@pytest.mark.usefixtures("seen")
+def test_a_later_lun_is_protected_and_moves_without_a_command(reader: Reader) -> None:
     for machine in reader.nodes.values():
         machine.plug(machine.disks[1], 120)
-    for node in reader.nodes:
-        reader.sh(node, "until enforcer status | grep -q lun-without-rule; do sleep 1; done")
-    part = page.part((CHECKOUT / name).read_text(), "## Add a LUN")
-    wrong = list(reader.follow_all(commands(part[: part.rindex("```") + 3], name)))
-    assert not wrong, "\n".join(wrong)
-    assert len({reader.sh(node, "enforcer policy check | tail -1") for node in reader.nodes}) == 1
     reader.sh("node-1", "mkfs.ext4 -q /dev/sdb && mount /dev/sdb /mnt")
     assert not reader.nodes["node-2"].run("mount /dev/sdb /mnt", 120).ok
     reader.sh("node-1", "umount /mnt")  # no node leaves a store in which another holds one of its LUNs
@@ -185,7 +184,6 @@ def test_a_lun_is_added_as_the_manual_says(reader: Reader) -> None:
 def test_a_node_goes_from_sqlite_to_etcd_with_its_disk_mounted(reader: Reader) -> None:
     rule = packaged.POLICY[packaged.POLICY.rindex("[[rule]]") :] + "multi_attached = false\n"
     reader.sh("node-2", "enforcer drain && : > /etc/enforcer/enforcer.toml")
-    reader.sh("node-2", "mountpoint /usr/lib/modules/*")  # this local disk has had a lease in mode audit
     reader.nodes["node-2"].put("/etc/enforcer/policy.d/10-site.toml", rule)
     reader.sh("node-2", "enforcer store confirm && mount /san && enforcer status | grep -q 'sqlite: reachable'")
     assert did(set_up_again(reader), "holds") == [f"wwn-{packaged.OWN:#x}/p1"]

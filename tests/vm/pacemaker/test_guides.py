@@ -78,6 +78,7 @@ def test_nvmet_on_a_lun_is_named_before_it_is_enforced_and_then_does_not_start(m
     one, two = site.nodes
     assert site.sh(one, f"cat {NVMET_ENABLED}") == "1"
     manual.install(site)
+    manual.begin_trial(site)
     site.on_both(lambda node: site.sh(node, "systemctl start enforcerd"))
     assert "resource namespace (nvmet-namespace) would not start" in site.sh(two, "enforcer doctor --json")
     (skipped,) = json.loads(two.run("enforcer policy promote --all --json", 300).out)["skipped"]
@@ -114,7 +115,10 @@ def test_a_cluster_of_0_6_is_upgraded_while_it_runs(machines, store):
     steps = Steps(site)
     try:
         manual.install(site, manual.package_0_6())
-        manual.enforce(site, store)
+        if store == "etcd":
+            manual.enforce_0_6_on_etcd(site)
+        else:
+            manual.enforce(site, store)
         assert site.sh(site.nodes[0], "enforcer version").startswith("enforcer 0.6.0")
         steps.upgrade()
     except Exception:

@@ -77,7 +77,7 @@ CRYPTTAB = "vault /dev/safe/v /etc/key\n"
 
 
 def set_up(site):
-    """Protect a running site by the commands of getting-started.md."""
+    """Protect a running site by a trial and its promotion."""
     one, two = site.nodes
 
     def prepare(node):
@@ -89,7 +89,7 @@ def set_up(site):
     site.on_all(prepare)
     site.sh(one, CREATE + "".join(f"mkfs.ext4 -q {at}; mount {at} /srv/{name}\n" for name, at in USED.items()))
     site.sh(one, f"cd /srv; touch {' '.join(f'{name}/f' for name in USED)}; mdadm --wait /dev/md/data || true")
-    setup = f"enforcer setup --cluster lab --etcd {site.lab.etcd_urls[0]}"
+    setup = f"enforcer setup --audit --cluster lab --etcd {site.lab.etcd_urls[0]}"
     site.sh(one, f"{setup} --new")
     site.sh(two, setup)
     pace.until(120, lambda: "node-2" in site.sh(one, "enforcer node list"), "node-1 does not see node-2")

@@ -73,7 +73,7 @@ def site(request):
             whole = """sed -i 's/^# whole_groups = .*/whole_groups = ["whole"]/' /etc/enforcer/enforcer.toml"""
             made.sh(node, f"mkdir /srv/lined; {whole}")
         made.sh(one, f"{CREATE}systemctl enable --now database")
-        setup = f"enforcer setup --cluster lab --etcd {made.lab.etcd_urls[0]}"
+        setup = f"enforcer setup --audit --cluster lab --etcd {made.lab.etcd_urls[0]}"
         made.sh(one, f"{setup} --new")
         made.sh(two, setup)
         pace.until(120, lambda: "node-2" in made.sh(one, "enforcer node list"), "node-1 does not see node-2")

@@ -32,7 +32,7 @@ def site(request, tmp_path_factory):
             if path.startswith("/etc/initramfs-tools"):
                 two.put(path, text, 0o755 if text.startswith("#!") else 0o644)
         made.rebuild(two, "initramfs-tools")
-        setup = f"enforcer setup --cluster lab --etcd {made.lab.etcd_urls[0]}"
+        setup = f"enforcer setup --audit --cluster lab --etcd {made.lab.etcd_urls[0]}"
         made.sh(one, f"{setup} --new")
         made.sh(two, setup)
         pace.until(120, lambda: "node-2" in made.sh(one, "enforcer node list"), "node-1 does not see node-2")

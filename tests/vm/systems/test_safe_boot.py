@@ -31,12 +31,6 @@ WRITER = f"""rm -f /run/stop
 while [ ! -e /run/stop ]; do for each in {PLACES}; do head -c 3000 /dev/urandom >> $each/f; done; sync; sleep 20; done
 """
 SUMS = f"for each in {PLACES}; do md5sum $each/f; done"
-LATE_RULE = f"""[[rule]]
-id = "late"
-mode = "enforce"
-on = ["mount", "swap", "write-open", "dm-load", "loop"]
-match = {{ device = ["wwn-{LATE.wwn:#x}"] }}
-"""
 
 
 @pytest.fixture(scope="module")
@@ -53,7 +47,6 @@ def site(request):
         made.sh(one, f"{setup} --new")
         made.sh(two, setup)
         pace.until(120, lambda: "node-2" in made.sh(one, "enforcer node list"), "node-1 does not see node-2")
-        made.on_all(lambda node: made.sh(node, "enforcer policy promote --all"))
         yield made
 
 
@@ -107,9 +100,6 @@ def test_with_the_other_tools_the_standby_writes_nothing(site, tool, switches):
 
 def test_each_stack_then_moves_with_its_data(site):
     one, two = site.nodes
-    for node in site.nodes:
-        node.put("/etc/enforcer/policy.d/05-late.toml", LATE_RULE)
-    site.on_all(lambda node: site.sh(node, "systemctl reload enforcerd"))
     sums = site.sh(one, SUMS)
     site.sh(one, f"umount {PLACES}; vgchange -an lined bare late; udevadm settle; mdadm --stop /dev/md/data")
     pace.until(120, lambda: not site.lab.etcd.leases(), site.lab.etcd.leases, every_s=1)

@@ -43,7 +43,7 @@ class AddedLun:
 
     def await_finding(self, is_shown: bool) -> None:
         """Wait until the status of both nodes says, or no longer says, that no rule names the LUN."""
-        code = "resource-disk-unguarded" if self._site.store == "sqlite" else "lun-without-rule"
+        code = "resource-disk-unguarded"
         for node in self._site.nodes:
 
             def is_right(node: Debian = node) -> bool:

@@ -31,6 +31,7 @@ _EXAMPLES = {
     "/dev/sdc": f"/dev/disk/by-id/wwn-{LEASE_WWN:#x}",
     "/dev/sdd": SECOND,
 }
+_SHORT_SESSION = """sed -i 's/^# ttl = .*/ttl = "10s"/; s/^# renew = .*/renew = "2s"/' /etc/enforcer/enforcer.toml"""
 _FORGET = """
 enforcer setup --no-hold --yes
 systemctl -q --no-reload disable enforcerd; systemctl stop enforcerd enforcer-keeper; enforcerd --detach
@@ -76,13 +77,27 @@ def install(site: Site, older: bytes = b"") -> None:
     site.on_both(lambda node: site.sh(node, f"{PATIENT}; cp /etc/enforcer/enforcer.toml /root"))
 
 
+def begin_trial(site: Site) -> None:
+    """Set the view and generate rules, as the section on sqlite begins. Raises AssertionError."""
+    _follow(site, _section("### Start with sqlite")[:2])
+
+
+def enforce_0_6_on_etcd(site: Site) -> None:
+    """Type what 0.6.0 needs around its set-up. Raises AssertionError, CommandFailed."""
+    site.store = "etcd"
+    begin_trial(site)
+    site.on_both(lambda node: site.sh(node, _SHORT_SESSION))
+    _follow(site, _section("### Start with etcd"))
+    site.on_both(lambda node: site.sh(node, "enforcer policy promote --all; sync"))
+
+
 def enforce(site: Site, store: str) -> None:
     """Type the other sections. Raises AssertionError, CommandFailed."""
     if store == "sanlock":
         site.on_both(lambda node: site.sh(node, SANLOCK))
     site.store = store
     _follow(site, _section(f"### Start with {store}"))
-    _follow(site, _section("### Enforce"))
+    _follow(site, _section("### Try it"))
     site.on_both(lambda node: site.sh(node, "sync"))
 
 

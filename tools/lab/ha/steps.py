@@ -183,18 +183,15 @@ class Steps:
     def add_a_lun(self) -> None:
         """A second resource gets a LUN that no rule names. It is stopped at the end.
 
-        A shared store refuses such a LUN, so there the rule comes before the resource.
+        Only sqlite needs a rule for it.
         """
         here, there = self._roles
         self._added = added = AddedLun(self._site)
-        is_open = self._site.store == "sqlite"
-        if is_open:
-            added.create(here)
-        added.await_finding(True)
-        manual.add_rule(self._site)
-        added.await_finding(False)
-        if not is_open:
-            added.create(here)
+        added.create(here)
+        if self._site.store == "sqlite":
+            added.await_finding(True)
+            manual.add_rule(self._site)
+            added.await_finding(False)
         self._must_be_refused(there, f"mount {added.device} /mnt", host(here))
         added.move(there)
         added.stop()
