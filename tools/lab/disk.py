@@ -123,6 +123,7 @@ class SharedDisk:
     filters: tuple[str, ...] = ()
     nodes: tuple[int, ...] = ()  # numbers of the nodes that see it; all if empty
     rotational: bool = False
+    pci_slot: int = 0  # with one, it is a virtio disk without WWN and serial number, and cannot be unplugged
     paths: int = 1  # as how many disks each node sees it
     partitions: str = ""  # input of sfdisk(8): laid out before any node sees the disk
     filesystems: tuple[Made, ...] = ()  # made then, too
@@ -136,6 +137,11 @@ class SharedDisk:
     def wwid(self) -> str:
         """As /sys/block/*/device/wwid has it."""
         return f"naa.{self.wwn:016x}"
+
+    @property
+    def by_path(self) -> str:
+        """The link to a disk with a ``pci_slot``."""
+        return f"/dev/disk/by-path/pci-0000:00:{self.pci_slot:02x}.0"
 
     @property
     def image(self) -> Path:

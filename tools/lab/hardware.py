@@ -132,5 +132,6 @@ class Hardware:
                     "discard": "unmap",
                 }
                 command += ["-blockdev", json.dumps(block)]
-                command += ["-device", json.dumps(self.scsi_disk(disk, path))]
+                virtio = f"virtio-blk-pci,drive=disk{index}-{path},addr={disk.pci_slot:#x},share-rw=on"
+                command += ["-device", virtio if disk.pci_slot else json.dumps(self.scsi_disk(disk, path))]
         return [*command, *self.qemu]
