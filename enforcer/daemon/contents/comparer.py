@@ -75,7 +75,7 @@ class Comparer:
         each = self._tracked.note_use(event.dev) if event.kind in (EventKind.USE_BEGIN, EventKind.USE_END) else None
         if each and event.kind is EventKind.USE_END and (not each.own.world_wide or not each.told or self._is_mixed()):
             each.is_due = True
-            if not (each.told or each.left_out or each.own.world_wide):
+            if not (each.told or each.left_out or each.own.is_apart or each.own.world_wide):
                 self._store.hurry()  # a new filesystem is open on the other nodes until they hear of it
 
     def _is_mixed(self) -> bool:
@@ -95,6 +95,8 @@ class Comparer:
 
     def _is_due(self, each: Tracked) -> bool:
         disk, is_old = each.told, _now_s() >= each.read_s + SELDOM_S
+        if each.own.is_apart:
+            return each.is_due
         if each.has_failed:
             return is_old and (not each.own.world_wide or self._is_mixed())
         if each.is_due or (is_old and self._nearby and is_node_only(each.own.lun) and not (disk and disk.peers)):
@@ -148,7 +150,7 @@ class Comparer:
         new = [each.content for each in self._peers if each.content.uuids not in known]
         for each in self._tracked.all.values() if new else ():
             is_late = not each.own.world_wide or not all(content.world_wide for content in new)
-            each.is_due |= is_late and not each.left_out  # that node may have formatted this disk
+            each.is_due |= is_late and not (each.left_out or each.own.is_apart)  # that node may have formatted it
         leased = frozenset[str]()
         is_named_alone = not {*self._devices.content_names.values()} <= {each.content.name for each in self._peers}
         if is_named_alone or any(each.content.name and not each.live for each in self._peers):
@@ -261,7 +263,7 @@ class Comparer:
     def findings(self) -> list[Finding]:
         """Name the disks that no comparison can protect."""
         tracked = self._tracked
-        blank = [x for x in tracked.all.values() if x.is_read and not (x.told or x.left_out)]
+        blank = [x for x in tracked.all.values() if x.is_read and not (x.told or x.left_out or x.own.is_apart)]
         found = [
             finding("disk-nameless", x.name, f"{x.name} has {what}, so it is open, even if another node has it too")
             for disks, what in (
@@ -283,7 +285,7 @@ def _must_wait(each: Tracked) -> bool:
     """The claim of its hardware's name makes a new disk wait for a round. One without such a name has only this."""
     disk = each.told
     if disk is None:
-        return is_node_only(each.own.lun) and not each.is_read
+        return is_node_only(each.own.lun) and not (each.is_read or each.own.is_apart)
     record = disk.record
     return not (record.name or record.claimed) and (record.contested or is_node_only(each.own.lun))
 

@@ -41,6 +41,7 @@ class OwnDisk:
     below_drbd: bool
     place: str = ""  # these two only without an identity
     generation: object = None
+    is_apart: bool = False  # it is not compared now, but a boot finds it without its swap or its volumes
 
     @property
     def name(self) -> str:
@@ -88,11 +89,12 @@ class OwnDisks:
             return  # most LUNs of a large node end here
         stack = [*disks, *(each for disk in disks for each in self._devices.above(disk.dev))]
         known = (x.device for x in map(self._devices.known.get, (each.dev for each in stack)) if x)
-        if any((each.system and not has_name) or self._has_rule(each, has_name) for each in known):
+        is_apart = any((each.system and not has_name) or self._has_rule(each, has_name) for each in known)
+        if is_apart and (has_name or not is_node_only(lun)):
             return
         below_drbd = any(each.name.startswith("drbd") for each in stack)
         place = self._place(disks[0]) if is_node_only(lun) else ("", None)
-        yield OwnDisk(lun, disks, frozenset(each.dev for each in stack), below_drbd, *place)
+        yield OwnDisk(lun, disks, frozenset(each.dev for each in stack), below_drbd, *place, is_apart)
 
     def _has_rule(self, device: Device, has_name: bool) -> bool:
         """A rule for all disks says nothing of this one. And a rule that leases a disk needs the name that it has."""

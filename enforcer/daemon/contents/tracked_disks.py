@@ -49,7 +49,7 @@ class Tracked:
     @property
     def told(self) -> ComparedDisk | None:
         """Its comparison, if other nodes are to hear of it."""
-        disk = self.compared
+        disk = None if self.own.is_apart else self.compared
         return disk if disk and (disk.record.uuids or disk.record.name) else None
 
 
@@ -90,6 +90,7 @@ class TrackedDisks:
             self._from_before, self._all_private = set(wanted), False
         for lun, disk in wanted.items():
             each = self.all.setdefault(lun, Tracked(disk))
+            each.is_due |= disk.is_apart != each.own.is_apart
             each.own = disk
             if each.compared is None and not is_node_only(lun):
                 self._begin(each, next((x for x in self._spare if x.lun == lun), None))
@@ -146,6 +147,9 @@ class TrackedDisks:
         each.left_out = found.left_out or disk.record.below_drbd
         if each.left_out:
             disk.record = Record(disk.record.id, each.own.lun, each.own.place, below_drbd=disk.record.below_drbd)
+            return
+        if each.own.is_apart and not disk.record.name:
+            disk.record = replace(disk.record, uuids=found.uuids, claimed=bool(found.uuids), contested=False)
             return
         untouched = not (touched or each.touched or self._own.is_used(each.own) or each.own.lun in self._from_before)
         self._from_before.discard(each.own.lun)
