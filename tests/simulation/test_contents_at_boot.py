@@ -7,7 +7,23 @@ from test_contents import SETTLE_S, Disk, attach, boot, mount
 
 from enforcer.model.resource import DevNum
 from enforcer.storage import system
+from tools.simulation.play import READY_S
 from tools.simulation.scheduler import sleep, world
+
+
+def boot_with(node, luns, grown=(), files=None):
+    """Boot with these LUNs by their slots, and return the disks."""
+    node.power_off()
+    node.power_on(install=False)
+    machine = node.boot.kernel.machine
+    for path, text in (files or {}).items():
+        machine.write(path, text)
+    disks = {slot: attach(node, lun, slot) for slot, lun in luns.items()}
+    for slot in grown:
+        machine.write(machine.dirs[disks[slot].name] / "size", f"{2 * disks[slot].size}\n")
+    node.boot.install()
+    sleep(READY_S)
+    return disks
 
 
 def forgive(name):
@@ -34,5 +50,53 @@ def test_a_private_disk_that_had_swap_mounts_at_boot(monkeypatch, upgrade):
             sleep(SETTLE_S)
         with away(one):
             assert mount(site, 0, boot(one, lun)).began
+
+    check(story)
+
+
+@pytest.mark.parametrize("uuid", [b"", b"other"])
+def test_a_private_disk_mounts_at_boot_after_a_new_one_has_taken_its_slot(uuid):
+    def story(site):
+        one, lun = site.nodes[0], Disk()
+        attach(one, lun)
+        sleep(SETTLE_S)
+        with away(one):
+            assert mount(site, 0, boot_with(one, {1: Disk(8, uuid=uuid), 2: lun})[2]).began
+
+    check(story)
+
+
+def test_a_grown_disk_in_another_slot_mounts_at_boot():
+    def story(site):
+        one, lun = site.nodes[0], Disk()
+        attach(one, lun)
+        sleep(SETTLE_S)
+        with away(one):
+            assert mount(site, 0, boot_with(one, {2: lun}, grown=[2])[2]).began
+
+    check(story)
+
+
+def test_a_disk_in_the_place_of_a_private_one_mounts_after_a_restart_of_the_daemon():
+    def story(site):
+        one = site.nodes[0]
+        attach(one, Disk())
+        sleep(SETTLE_S)
+        with away(one):
+            disk = boot(one, Disk(8, uuid=b"new"))
+            restart(site)
+            assert mount(site, 0, disk).began
+
+    check(story)
+
+
+def test_a_new_shared_disk_does_not_inherit_the_claim_of_a_disk_that_is_still_there():
+    def story(site):
+        (one, two), own, lun = site.nodes, Disk(), Disk(8, uuid=b"of node-1")
+        attach(one, own)
+        assert mount(site, 1, attach(two, lun)).began
+        sleep(SETTLE_S)
+        with away(one):
+            assert mount(site, 0, boot_with(one, {1: lun, 2: own})[1]).error
 
     check(story)

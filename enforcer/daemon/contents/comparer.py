@@ -225,7 +225,7 @@ class Comparer:
         if self._devices.facts(device, "").uncompared:
             await self.refresh()
         for each in self._below(device):
-            if each.told and each.replaces_private and not self._store.adopted:
+            if each.told and not self._store.adopted and self._tracked.replaces_private(each):
                 each.told.record = replace(each.told.record, claimed=True)  # the boot cannot wait for the store
                 await self._apply()
             if doubt := self._doubt_of(each):

@@ -41,7 +41,6 @@ class Tracked:
     has_failed: bool = False
     left_out: bool = False
     touched: bool = False  # this node has used it since the last reading began
-    replaces_private: bool = False  # it has other UUIDs than the private disk that was in its place
     written: int | None = None  # sectors, when the last reading began
     read_s: float = -math.inf
     reading: asyncio.Task[None] | None = None
@@ -160,8 +159,15 @@ class TrackedDisks:
         uuids, place = found and found.uuids, each.own.place
         spare = (x for x in self._spare if is_node_only(x.lun) and (x.place == place or (uuids and x.uuids == uuids)))
         record = max(spare, key=lambda x: (x.uuids == uuids, x.place == place, bool(x.name)), default=None)
-        each.replaces_private = bool(record and record.claimed and not record.name and record.uuids != uuids)
-        return record
+        is_of_another = found and record and record.uuids != uuids and not (record.name or record.below_drbd)
+        return None if is_of_another else record  # that disk may only have moved
+
+    def replaces_private(self, each: Tracked) -> bool:
+        """Tell whether it is new, and in the place of a private disk that is gone."""
+        record = each.told.record if each.told else None
+        is_new = record is not None and not (record.name or record.claimed or record.contested)
+        gone = (x for x in self._spare if x.claimed and not x.name and is_node_only(x.lun))
+        return is_new and all(x.compared for x in self.all.values()) and any(x.place == each.own.place for x in gone)
 
     def _begin(self, each: Tracked, record: Record | None) -> ComparedDisk:
         own = each.own
