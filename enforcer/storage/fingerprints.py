@@ -131,7 +131,7 @@ class _Reading:
 
 def _uuids(area: _Area, head: bytes) -> Iterator[str]:
     """Name the filesystem, physical volume, LUKS container or pool. The members of one pool get different names."""
-    if not head.startswith(_SWAP[1], _SWAP[0]):
+    if not _is_only_swap(area, head):
         yield from (mark.value for mark in contents.filesystems(head))
     if head.startswith(b"_BHRfS_M", 65536 + 64):
         yield head[65536 + 267 : 65536 + 283].hex()  # dev_item.uuid in struct btrfs_super_block
@@ -143,6 +143,14 @@ def _uuids(area: _Area, head: bytes) -> Iterator[str]:
     if b"pool_guid" in pairs:
         area.read(128 << 10, 128 << 10)  # vdev_label_t
         yield f"{pairs[b'pool_guid']!r} {pairs.get(b'guid')!r}"
+
+
+def _is_only_swap(area: _Area, head: bytes) -> bool:
+    """Tell whether it is swap, or a physical volume with nothing else."""
+    group = _group(area, head)
+    volumes = (_volume(area, each, label.volume_uuid(head)) for each in group.volumes.values()) if group else ()
+    on_disk = [*filter(None, volumes)] or [area]
+    return all(each.read(0, 4096).startswith(_SWAP[1], _SWAP[0]) for each in on_disk)
 
 
 def _find_log_head(area: _Area, superblock: bytes) -> None:

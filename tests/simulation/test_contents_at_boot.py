@@ -7,6 +7,7 @@ from test_contents import SETTLE_S, Disk, attach, boot, mount
 
 from enforcer.model.resource import DevNum
 from enforcer.storage import system
+from tools.rig import labels
 from tools.simulation.play import READY_S
 from tools.simulation.scheduler import sleep, world
 
@@ -98,5 +99,21 @@ def test_a_new_shared_disk_does_not_inherit_the_claim_of_a_disk_that_is_still_th
         sleep(SETTLE_S)
         with away(one):
             assert mount(site, 0, boot_with(one, {1: lun, 2: own})[1]).error
+
+    check(story)
+
+
+class SwapGroup(Disk):
+    def _content(self, change):
+        return {0: labels.lvm_head({0: 0}), labels.FIRST * 512 + 4086: b"SWAPSPACE2"}
+
+
+def test_template_copies_of_a_group_with_only_swap_work_side_by_side():
+    def story(site):
+        disks = [attach(node, SwapGroup(7 + number)) for number, node in enumerate(site.nodes)]
+        sleep(SETTLE_S)
+        assert mount(site, 0, disks[0]).began
+        sleep(4 * SETTLE_S)
+        assert mount(site, 1, disks[1]).began
 
     check(story)
