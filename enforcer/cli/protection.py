@@ -72,7 +72,7 @@ def plan(options: Namespace, root: Path, chosen: Settings, others: OtherNodes, *
     proven = [each for each in search.found if each.proof]
     new: NewFile | None = None
     notes: list[str] = []
-    if not is_first or installed.is_complete(each.device for each in search.found):
+    if not is_first or installed.is_complete((x.device for x in search.found if not x.proof), node.devices):
         pass
     elif options.audit or others.only_record():
         new = installed.trial(node, typed)

@@ -51,14 +51,20 @@ class Installed:
         is_edited = not others and (self.policy.rules or self.policy.defaults != Defaults())
         self.own_files = [*self._contents] if is_edited else others
 
-    def is_complete(self, asked_about: Iterable[Device]) -> bool:
+    def is_complete(self, asked_about: Iterable[Device], devices: Iterable[Device]) -> bool:
         """Tell whether the site has a policy of its own, and not only rules for disks that set-up asks about."""
         tables = (parse_bytes(self._contents[file], file).data.get("defaults") for file in self.own_files)
         if any(isinstance(table, dict) and table.keys() & {"multi_attached", "mode"} for table in tables):
             return True
-        devices = list(asked_about)
+        asked = list(asked_about)
+        luns = {resource.lun for device in asked for resource in device.resources}
+        others = [x for x in devices if x.resources and luns.isdisjoint(each.lun for each in x.resources)]
         guarding = (rule for rule in self.policy.rules if rule.mode is not RuleMode.OFF)
-        return any(all(match_device(rule, device) is Answer.NO for device in devices) for rule in guarding)
+        return any(
+            all(match_device(rule, device) is Answer.NO for device in asked)
+            or any(match_device(rule, device) is Answer.YES for device in others)
+            for rule in guarding
+        )
 
     def enforcing(self, exempt: Iterable[WrittenByAll]) -> NewFile:
         """Add the default that leases, and these exemptions."""

@@ -175,6 +175,15 @@ def test_the_option_or_a_rule_decides_on_a_header(node):
         assert (node.exempt(), node.plan().policy.defaults.multi_attached) == (exempt, "lease")
 
 
+@pytest.mark.parametrize("mode", ["audit", "enforce"])
+@pytest.mark.parametrize("settings", ["SBD_DEVICE=/dev/sdd", ""], ids=["proof", "header"])
+def test_a_policy_is_kept_although_its_rule_also_fits_the_disk_of_sbd(node, mode, settings):
+    node.head("sdd", SBD)
+    node.write("etc/default/sbd", settings)
+    node.policy(rule("sbd", "off", D) + rule("san", mode, "wwn-*"))
+    assert node.plan().files == []
+
+
 def test_a_kept_policy_may_not_guard_the_disk_of_sbd(node):
     node.write("etc/default/sbd", "SBD_DEVICE=/dev/sdd")
     node.policy(rule("all", "enforce", C) + rule("more", "enforce", D))
