@@ -74,6 +74,9 @@ def plan(options: Namespace, root: Path, chosen: Settings, others: OtherNodes, *
     notes: list[str] = []
     if not is_first or installed.is_complete((x.device for x in search.found if not x.proof), node.devices):
         pass
+    elif installed.has_line(_OF_THE_ROLE):  # its next play would reject one more file
+        said = "mount_enforcer_policy has no rule for the shared disks, so they would be refused"
+        raise _refusal([Stop(said, 'write multi_attached = "lease" into its [defaults]')])
     elif options.audit or others.only_record():
         new = installed.trial(node, typed)
         notes += [] if options.audit else [f"the live nodes only record ({some(others.live)}), so this one does too"]

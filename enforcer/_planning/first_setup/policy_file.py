@@ -66,6 +66,9 @@ class Installed:
             for rule in guarding
         )
 
+    def has_line(self, line: str) -> bool:
+        return any(line.encode() in self._contents[file].splitlines() for file in self.own_files)
+
     def enforcing(self, exempt: Iterable[WrittenByAll]) -> NewFile:
         """Add the default that leases, and these exemptions."""
         groups = exemptions(self.policy, exempt)

@@ -184,6 +184,14 @@ def test_a_policy_is_kept_although_its_rule_also_fits_the_disk_of_sbd(node, mode
     assert node.plan().files == []
 
 
+def test_a_policy_of_the_role_gets_no_further_file(node):
+    text = rule("quorum", "off", D) + "\n# The Ansible role mount_enforcer has written this file.\n"
+    node.policy(text)
+    assert 'write multi_attached = "lease"' in node.stop()
+    node.policy(generate.LEASE_DEFAULTS + text)
+    assert node.plan().files == []
+
+
 def test_a_kept_policy_may_not_guard_the_disk_of_sbd(node):
     node.write("etc/default/sbd", "SBD_DEVICE=/dev/sdd")
     node.policy(rule("all", "enforce", C) + rule("more", "enforce", D))
