@@ -24,7 +24,7 @@ from enforcer.model.errors import EnforcerError, UsageError
 from enforcer.model.escape import for_terminal
 from enforcer.model.findings import some
 from enforcer.policy.document import parse_bytes
-from enforcer.policy.rules import Policy, can_refuse
+from enforcer.policy.rules import Policy, RuleMode, can_refuse
 from enforcer.settings import Settings, ViewKind
 
 _OF_THE_ROLE = "# The Ansible role mount_enforcer has written this file."
@@ -126,13 +126,23 @@ def offer_to_stop(protection: Protection, shown: Output) -> None:
 
 def last_lines(policy: Policy, chosen: Settings) -> tuple[str, str]:
     """Say whether the node is protected, and how a dead node's disks become free."""
-    trial = "It only records, and is unprotected until you run on each node: enforcer policy promote --all"
-    return "It enforces its policy." if can_refuse(policy) else trial, _takeover(chosen)
+    until = "unprotected until you run on each node: enforcer policy promote --all"
+    if not can_refuse(policy):
+        state = f"It only records, and is {until}"
+    elif recording := _recording(policy):
+        state = f"It only records on the disks of {for_terminal(some(recording))}, which are {until}"
+    else:
+        state = "It enforces its policy."
+    return state, _takeover(chosen)
 
 
 def as_json(policy: Policy, chosen: Settings) -> dict[str, object]:
     """Say the same as :func:`last_lines`."""
-    return {"enforces": can_refuse(policy), "takeover": _takeover(chosen)}
+    return {"enforces": can_refuse(policy) and not _recording(policy), "takeover": _takeover(chosen)}
+
+
+def _recording(policy: Policy) -> list[str]:
+    return [rule.id for rule in policy.rules if rule.mode is RuleMode.AUDIT]
 
 
 def _takeover(chosen: Settings) -> str:

@@ -192,6 +192,13 @@ def test_a_policy_of_the_role_gets_no_further_file(node):
     assert node.plan().files == []
 
 
+def test_it_does_not_say_that_it_enforces_while_a_rule_only_records(node):
+    node.policy(rule("san", "audit", "wwn-*"))
+    policy = node.plan().policy
+    assert "only records on the disks of san" in protection.last_lines(policy, node.settings)[0]
+    assert not protection.as_json(policy, node.settings)["enforces"]
+
+
 def test_a_kept_policy_may_not_guard_the_disk_of_sbd(node):
     node.write("etc/default/sbd", "SBD_DEVICE=/dev/sdd")
     node.policy(rule("all", "enforce", C) + rule("more", "enforce", D))
