@@ -15,7 +15,7 @@ from enforcer.cluster.etcd.api import Etcd, get, get_prefix, get_written, if_cre
 from enforcer.cluster.etcd.client import HEADERS, EtcdUnusable
 from enforcer.cluster.etcd.http1 import Connection, Endpoint
 from enforcer.cluster.etcd.records import Layout, read_holder, read_lease, read_seen
-from enforcer.cluster.etcd.same_cluster import SameCluster
+from enforcer.cluster.etcd.same_cluster import FILE, SameCluster
 from enforcer.cluster.etcd.tls import Tls, TlsFiles
 from enforcer.model import disk_facts
 from enforcer.model.errors import BadConfiguration, EnforcerError
@@ -49,7 +49,7 @@ class Visit:
     silent: Mapping[str, str]
     others: Mapping[str, Members]
     knows_others: bool  # all of them could be read
-    leases: tuple[Lease, ...]  # unless the node has joined already
+    leases: tuple[Lease, ...]  # unless this installation has joined already
 
 
 async def visit(store: Store, node: str, state_dir: Path) -> Visit:
@@ -66,7 +66,8 @@ async def visit(store: Store, node: str, state_dir: Path) -> Visit:
         members = await _members(etcd, layout) if keys else None
         is_member = members is not None and node in members.luns
         others, is_whole = ({}, False) if is_member else await _other_clusters(etcd, store.cluster)
-        (pairs,) = ((),) if is_member else (await etcd.read([get_prefix(layout.resources)], budget_s=_ANSWER_S)).ranges
+        joined = is_member and (state_dir / FILE).exists()
+        (pairs,) = ((),) if joined else (await etcd.read([get_prefix(layout.resources)], budget_s=_ANSWER_S)).ranges
         return Visit(members, silent, others, is_whole, tuple(read_lease(layout, pair).lease for pair in pairs))
     except EtcdUnusable:
         if urls := await _client_urls(store):

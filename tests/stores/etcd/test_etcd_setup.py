@@ -241,6 +241,17 @@ def test_a_node_that_has_mounted_the_disk_of_another_does_not_join(host, server:
     assert "sd0 is mounted at /sd0 here, and node-1 uses the same disk" in said and "unprotected" in said
 
 
+def test_a_node_that_was_installed_anew_does_not_join_beside_a_lease(host, server: Members) -> None:
+    join = ("--etcd", server.url, "--cluster", "san-1")
+    host("node-1", mounted=True).set_up(*join, "--new")
+    (old := host("node-2")).set_up(*join)
+    old.stop()
+    until(lambda: server.records("/enforcer/san-1/res/"), "the mounted disk gets no lease")
+    until(lambda: len(server.records("/enforcer/san-1/node/")) == 1, "the old session does not end")
+    until(lambda: "use:data" not in str(server.records("/enforcer/san-1/seen/")), "its use stays published")
+    assert "node-1 uses the same disk" in host("node-2", mounted=True).refusal(*join)
+
+
 def test_a_member_without_a_policy_gets_none(host, server: Members) -> None:
     node = host()
     join = ("--etcd", server.url, "--cluster", "san-1", "--new")
