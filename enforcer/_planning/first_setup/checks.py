@@ -20,7 +20,7 @@ from enforcer._planning.sharing import has_rule
 from enforcer._planning.this_node import ThisNode
 from enforcer._planning.written_by_all import WrittenByAll
 from enforcer.linux.distribution import text_of
-from enforcer.model.resource import Device
+from enforcer.model.resource import LOOK_LOCAL, Device
 from enforcer.policy import spellings
 from enforcer.policy.rules import Policy
 
@@ -43,6 +43,7 @@ def stops(
         *([] if has_takeover else _proxmox(node)),
         *_below_drbd(policy, node),
         *_next_boot(policy, node),
+        *_boot_after_a_join(policy, node),
         *double_uses.stops(policy, node, others),
     ]
 
@@ -100,3 +101,16 @@ def _next_boot(policy: Policy, node: ThisNode) -> Iterator[Stop]:
     for use in _boot_check.uses(node, lambda x, line: needs_lease(policy, _boot_check.guarding(policy, node, x), line)):
         if use.is_needed and _is_left_to_default(policy, node, use.device):
             yield Stop(use.finding().message, use.remedy)
+
+
+def _boot_after_a_join(policy: Policy, node: ThisNode) -> Iterator[Stop]:
+    """A LUN needs a lease once a later node sees it, and that node cannot check this one's boot."""
+    system = {resource.lun for device in node.devices if device.system for resource in device.resources}
+    remote = {resource.lun for x in node.devices if x.all_transports - LOOK_LOCAL for resource in x.resources}
+    later = replace(node, seen=dict.fromkeys(remote - system - {*(node.seen or ())}, frozenset({"another node"})))
+    for use in _boot_check.uses(later, lambda x, _: _is_left_to_default(policy, later, x)):
+        if use.is_needed and use.line.fstype != "swap":  # active swap is the system's
+            said = f"{use.fault}, which fails once a node joins that sees {use.device.name}"
+            yield Stop(
+                said, f"if no other node uses it, add --exempt {quote(use.device.path)}; if one does: {use.remedy}"
+            )

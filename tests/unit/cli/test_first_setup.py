@@ -307,6 +307,17 @@ def test_the_first_node_gets_a_note_on_a_lun_that_its_boot_needs_early(node):
     assert "/etc/fstab:1 does not wait for etcd" in note
 
 
+@pytest.mark.parametrize("store", [on_etcd, lambda node: on_sanlock(node, D)], ids=["etcd", "sanlock"])
+def test_a_lun_with_the_data_of_etcd_stops_it_before_another_node_sees_that(node, store):
+    store(node)
+    node.write("usr/lib/systemd/system-generators/enforcer-fstab-generator", "")
+    node.write("etc/fstab", "/dev/sdc1 /srv ext4 defaults 0 2\n")
+    assert node.plan().files
+    node.write("etc/fstab", "/dev/sdc1 /var/lib/etcd ext4 defaults 0 2\n")
+    assert "add --exempt /dev/sdc1" in node.stop()
+    assert node.exempt("--exempt", "/dev/sdc1") == {"sdc1"}
+
+
 def test_a_shared_disk_below_drbd_stops_it(node):
     node.virtual("drbd0", "147:0")
     node.stack("drbd0", "sdd1")
