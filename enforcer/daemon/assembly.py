@@ -133,8 +133,9 @@ async def put_together(
     stack.push_async_callback(tasks.close)  # if the start fails before the other loops begin
     await open_store(base.store, base.store_state, Path(base.settings.paths.state_dir), tasks)
     cib = cib_wiring.make_watch(base, devices)
-    comparer = await contents_wiring.recall(base, kernel.tables, devices)
-    claimant = await claims_wiring.recall(base, devices, cib)
+    signs = claims_wiring.make_signs(base, devices, cib)
+    comparer = await contents_wiring.recall(base, kernel.tables, devices, signs)
+    claimant = await claims_wiring.recall(base, devices, signs)
     view = make_view(base.settings, devices.resolve, base.recorder.notice, base.disks, cib.hear)
     outside.push_async_callback(view.close)
     files = Files(base.settings, lambda: configuration.taken, audit_only=start.audit_only)

@@ -251,17 +251,6 @@ def test_a_private_nameless_disk_mounts_at_once_without_a_lease_and_at_boot_with
     check(story)
 
 
-def test_a_disk_in_the_place_of_a_private_one_mounts_at_boot_without_the_store():
-    def story(site):
-        one = site.nodes[0]
-        attach(one, Disk())
-        sleep(SETTLE_S)
-        with away(one):
-            assert mount(site, 0, boot(one, Disk(8, uuid=b"new"))).began
-
-    check(story)
-
-
 def test_a_nameless_disk_that_comes_while_the_store_is_away_is_refused_with_a_way_out():
     def story(site):
         one = site.nodes[0]

@@ -2,7 +2,7 @@
 """A private disk without an identity mounts at a boot, when the store is away, whatever has happened to it before."""
 
 import pytest
-from lab_site import away, check, restart
+from lab_site import away, check, end, restart
 from test_contents import SETTLE_S, Disk, attach, boot, mount
 
 from enforcer.model.resource import DevNum
@@ -10,6 +10,10 @@ from enforcer.storage import system
 from tools.rig import labels
 from tools.simulation.play import READY_S
 from tools.simulation.scheduler import sleep, world
+from tools.simulation.steps import Step
+from tools.simulation.uses import Use
+
+FSTAB = {"etc/fstab": "/dev/vdb /data ext4 x-enforcer\n"}
 
 
 def boot_with(node, luns, grown=(), files=None):
@@ -78,15 +82,62 @@ def test_a_grown_disk_in_another_slot_mounts_at_boot():
     check(story)
 
 
-def test_a_disk_in_the_place_of_a_private_one_mounts_after_a_restart_of_the_daemon():
+@pytest.mark.parametrize("grown", [[], [1]])
+def test_a_disk_with_one_uuid_of_a_private_one_mounts_at_boot_and_after_a_restart_of_the_daemon(grown):
     def story(site):
-        one = site.nodes[0]
+        one, table = site.nodes[0], "E:ID_PART_TABLE_UUID=old\n"
+        one.boot.kernel.machine.write(record := "run/udev/data/b254:16", table)
         attach(one, Disk())
         sleep(SETTLE_S)
         with away(one):
-            disk = boot(one, Disk(8, uuid=b"new"))
+            disk = boot_with(one, {1: Disk(8, uuid=b"new")}, grown, {record: table})[1]
+            first = mount(site, 0, disk)
+            assert first.began
+            end(first)
             restart(site)
             assert mount(site, 0, disk).began
+
+    check(story)
+
+
+def test_a_larger_blank_disk_in_the_place_of_a_private_one_is_formatted_and_mounted_at_boot():
+    def story(site):
+        one, lun = site.nodes[0], Disk(8, uuid=b"")
+        attach(one, Disk())
+        sleep(SETTLE_S)
+        with away(one):
+            disk = boot_with(one, {1: lun}, grown=[1])[1]
+            mkfs = Use(site, Step("open", 0, for_s=1), disk)
+            lun.format(b"new")
+            assert mkfs.worked() and mount(site, 0, disk).began
+
+    check(story)
+
+
+def test_a_private_disk_that_is_formatted_anew_mounts_at_the_next_boot():
+    def story(site):
+        one, lun = site.nodes[0], Disk()
+        disk = attach(one, lun)
+        sleep(SETTLE_S)
+        use = mount(site, 0, disk)
+        lun.format(b"new")
+        end(use)
+        sleep(SETTLE_S)
+        with away(one):
+            assert mount(site, 0, boot(one, lun)).began
+
+    check(story)
+
+
+def test_a_disk_that_another_node_has_mounted_inherits_no_claim_by_its_slot_or_its_line():
+    def story(site):
+        (one, two), lun = site.nodes, Disk(8, uuid=b"of node-1")
+        one.boot.kernel.machine.write("etc/fstab", FSTAB["etc/fstab"])
+        attach(one, Disk())
+        assert mount(site, 1, attach(two, lun)).began
+        sleep(SETTLE_S)
+        with away(one):
+            assert mount(site, 0, boot_with(one, {1: lun}, files=FSTAB)[1]).error
 
     check(story)
 

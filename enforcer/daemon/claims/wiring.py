@@ -17,11 +17,8 @@ from enforcer.settings import StoreKind, ViewKind
 from enforcer.workflow.disks.devices import Devices
 
 
-async def recall(base: Base, devices: Devices, cib: CibWatch) -> Claimant | None:
-    """Guard the disks that are not private, before the gate serves. A node that is alone claims nothing."""
-    if devices.alone:
-        return None
-    root, path = base.disks.root, base.seen_file.with_name("claims.json")
+def make_signs(base: Base, devices: Devices, cib: CibWatch) -> Signs:
+    root = base.disks.root
     has_pacemaker = (root / "var/lib/pacemaker").exists
 
     async def managed() -> list[Device]:
@@ -32,10 +29,17 @@ async def recall(base: Base, devices: Devices, cib: CibWatch) -> Claimant | None
         resources = cib.last_heard if cib.last_heard is not None else await asyncio.to_thread(read_stored, root)
         return await cib.named(resources) if resources else []
 
+    return Signs(devices, base.disks, managed, lambda: cib.last_heard or ())
+
+
+async def recall(base: Base, devices: Devices, signs: Signs) -> Claimant | None:
+    """Guard the disks that are not private, before the gate serves. A node that is alone claims nothing."""
+    if devices.alone:
+        return None
+    root, path = base.disks.root, base.seen_file.with_name("claims.json")
     after_0_6 = await asyncio.to_thread(lambda: base.seen_file.exists() and not path.exists())
     if after_0_6:
         await neighbours.recall(devices, base.seen_file)  # a store without sessions has not had that done
-    signs = Signs(devices, base.disks, managed, lambda: cib.last_heard or ())
     has_pods = base.settings.store.kind is StoreKind.KUBERNETES
     me = Writer(base.me.node, await asyncio.to_thread(hardware_identity, root), base.me.boot_id)
     claimant = Claimant(me.node, devices, base.policy, signs, ClaimFile(path, me), has_pods=has_pods)

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from enforcer.cluster.store import Telling
+from enforcer.daemon.contents.lifetimes import Lifetimes
 from enforcer.daemon.contents.own_disks import OwnDisks
 from enforcer.daemon.contents.stored import RecordFile
 from enforcer.daemon.contents.tracked_disks import SELDOM_S, Tracked, TrackedDisks
@@ -47,11 +48,12 @@ class Comparer:
         file: RecordFile,
         store: StoreState,
         *,
+        lifetimes: Lifetimes,
         nearby: bool,
     ) -> None:
         """``nearby``: the store tells only of the nodes that list a name of this one."""
         self._here, self._devices, self._own, self._tracked = here, devices, own, tracked
-        self._file, self._store, self._nearby = file, store, nearby
+        self._file, self._store, self._lifetimes, self._nearby = file, store, lifetimes, nearby
         self._turn = asyncio.Lock()
         self._told: dict[str, tuple[tuple[str, ...], list[Content]]] = {}  # by node: its entries, and those read
         self._peers: list[Peer] = []
@@ -91,6 +93,7 @@ class Comparer:
             if due := [each for each in self._tracked.all.values() if self._is_due(each)]:
                 await self._tracked.read(due)
                 self._tell_disks()
+            await self._lifetimes.look()
         await self._apply()
 
     def _is_due(self, each: Tracked) -> bool:
@@ -225,8 +228,7 @@ class Comparer:
         if self._devices.facts(device, "").uncompared:
             await self.refresh()
         for each in self._below(device):
-            if each.told and not self._store.adopted and self._tracked.replaces_private(each):
-                each.told.record = replace(each.told.record, claimed=True)  # the boot cannot wait for the store
+            if not self._store.adopted and await self._lifetimes.inherit(each):  # the boot cannot wait for the store
                 await self._apply()
             if doubt := self._doubt_of(each):
                 return doubt

@@ -66,6 +66,15 @@ class TrackedDisks:
         present = [x.compared.record for x in self.all.values() if x.compared]
         return [*(x for x in present if x.uuids or x.name or x.below_drbd), *self._spare[-MOST_DISKS:]]
 
+    @property
+    def knows_all(self) -> bool:
+        """Tell whether each disk has found its record."""
+        return all(each.compared for each in self.all.values())
+
+    def absent(self) -> list[Record]:
+        """List the private disks without an identity that are gone or unread."""
+        return [x for x in self._spare if x.claimed and not x.name and is_node_only(x.lun)]
+
     def names(self) -> dict[str, str]:
         """Give the content names by the LUNs of the hardware. An unread disk has the name that it had last."""
         unread = {lun for lun, each in self.all.items() if not each.compared}
@@ -98,7 +107,7 @@ class TrackedDisks:
 
     def end_absent_claims(self) -> None:
         """Call it when the store has this node's entries. Those of absent disks are not among them."""
-        if all(each.compared for each in self.all.values()):
+        if self.knows_all:
             self._spare = [replace(each, claimed=False) if each.claimed else each for each in self._spare]
 
     def note_use(self, dev: DevNum) -> Tracked | None:
@@ -161,13 +170,6 @@ class TrackedDisks:
         record = max(spare, key=lambda x: (x.uuids == uuids, x.place == place, bool(x.name)), default=None)
         is_of_another = found and record and record.uuids != uuids and not (record.name or record.below_drbd)
         return None if is_of_another else record  # that disk may only have moved
-
-    def replaces_private(self, each: Tracked) -> bool:
-        """Tell whether it is new, and in the place of a private disk that is gone."""
-        record = each.told.record if each.told else None
-        is_new = record is not None and not (record.name or record.claimed or record.contested)
-        gone = (x for x in self._spare if x.claimed and not x.name and is_node_only(x.lun))
-        return is_new and all(x.compared for x in self.all.values()) and any(x.place == each.own.place for x in gone)
 
     def _begin(self, each: Tracked, record: Record | None) -> ComparedDisk:
         own = each.own

@@ -7,6 +7,7 @@ import asyncio
 
 from enforcer.cluster.store import TellsNearby
 from enforcer.daemon.contents.comparer import Comparer
+from enforcer.daemon.contents.lifetimes import Lifetimes, Signs
 from enforcer.daemon.contents.own_disks import OwnDisks
 from enforcer.daemon.contents.stored import RecordFile
 from enforcer.daemon.contents.tracked_disks import TrackedDisks
@@ -17,7 +18,7 @@ from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.use_counts import Uses
 
 
-async def recall(base: Base, tables: Tables, devices: Devices) -> Comparer | None:
+async def recall(base: Base, tables: Tables, devices: Devices, signs: Signs) -> Comparer | None:
     """Find the records of the disks, before the gate serves. A node that is alone compares nothing."""
     if devices.alone:
         return None
@@ -27,6 +28,7 @@ async def recall(base: Base, tables: Tables, devices: Devices) -> Comparer | Non
     own = OwnDisks(devices, base.policy, Uses(tables, base.disks), base.disks)
     tracked = TrackedDisks(base.me.node, own, records or (), all_private=after_0_6)
     nearby = isinstance(base.store, TellsNearby)
-    comparer = Comparer(base.me.node, devices, own, tracked, file, base.store_state, nearby=nearby)
+    lifetimes = Lifetimes(tracked, signs)
+    comparer = Comparer(base.me.node, devices, own, tracked, file, base.store_state, lifetimes=lifetimes, nearby=nearby)
     await comparer.refresh()
     return comparer

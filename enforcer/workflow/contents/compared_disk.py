@@ -36,6 +36,7 @@ class Record:
     below_drbd: bool = False  # that cannot be seen while DRBD is down, if its metadata is on another disk
     sharers: tuple[str, ...] = ()  # the other nodes that have had the name
     copies: tuple[str, ...] = ()  # as ``Content.disk``
+    labels: tuple[str, ...] = ()  # of a disk without an identity: each UUID that udev has found on it
 
 
 class Peer(NamedTuple):

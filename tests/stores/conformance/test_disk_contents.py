@@ -2,13 +2,16 @@
 """On each real store, the rounds of nodes tell a shared disk without an identity from its copy."""
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import pytest
 from lab_asking import play
 from lab_cluster import until
 
 from enforcer.cluster.store import TellsNearby
+from enforcer.daemon.claims.signs import Signs
 from enforcer.daemon.contents.comparer import Comparer
+from enforcer.daemon.contents.lifetimes import Lifetimes
 from enforcer.daemon.contents.own_disks import OwnDisks
 from enforcer.daemon.contents.stored import RecordFile
 from enforcer.daemon.contents.tracked_disks import TrackedDisks
@@ -45,7 +48,9 @@ class Guest:
         devices.rescan()
         own = OwnDisks(devices, policy, Uses(tables, disks), disks)
         tracked, nearby = TrackedDisks(here, own, (), all_private=False), isinstance(store, TellsNearby)
-        self.comparer = Comparer(here, devices, own, tracked, RecordFile(root / "file"), StoreState(), nearby=nearby)
+        file, signs = RecordFile(root / "file"), Signs(devices, disks, AsyncMock(return_value=()), tuple)
+        lifetimes = Lifetimes(tracked, signs)
+        self.comparer = Comparer(here, devices, own, tracked, file, StoreState(), lifetimes=lifetimes, nearby=nearby)
         report = Report(node.holder, policy, Coverage(devices, policy, knows_all=not nearby), dict, tuple, "")
         self._neighbours = Neighbours(
             store, devices, policy, here=here, session=dict, cache=root / "seen", report=report, comparer=self.comparer
