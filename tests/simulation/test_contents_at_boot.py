@@ -168,3 +168,41 @@ def test_template_copies_of_a_group_with_only_swap_work_side_by_side():
         assert mount(site, 1, disks[1]).began
 
     check(story)
+
+
+def with_line(node, lun):
+    node.boot.kernel.machine.write("etc/fstab", FSTAB["etc/fstab"])
+    disk = attach(node, lun)
+    sleep(SETTLE_S)
+    return disk
+
+
+@pytest.mark.parametrize("how", ["unplugged", "unplugged beside a copy", "missing at a boot"])
+def test_the_private_disk_of_a_line_mounts_at_boot_after_it_was(how):
+    def story(site):
+        (one, two), lun = site.nodes, Disk()
+        disk = with_line(one, lun)
+        if "copy" in how:
+            end(mount(site, 0, disk))
+            assert mount(site, 1, attach(two, Disk(8))).began
+            sleep(2 * SETTLE_S)
+        one.boot.kernel.block.remove(disk) if "unplugged" in how else boot_with(one, {}, files=FSTAB)
+        sleep(SETTLE_S)
+        with away(one):
+            assert mount(site, 0, boot_with(one, {1: lun}, files=FSTAB)[1]).began
+
+    check(story)
+
+
+@pytest.mark.parametrize("runs", [True, False])
+def test_the_claim_on_the_absent_disk_of_a_line_ends_only_when_its_node_sees_that_another_has_it(runs):
+    def story(site):
+        (one, two), lun = site.nodes, Disk()
+        one.boot.kernel.block.remove(with_line(one, lun))
+        sleep(SETTLE_S)
+        runs or one.power_off()
+        assert mount(site, 1, attach(two, lun)).began is runs
+        with away(one):
+            assert mount(site, 0, boot_with(one, {1: lun}, files=FSTAB)[1]).began is not runs
+
+    check(story)

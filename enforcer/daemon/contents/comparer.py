@@ -88,12 +88,12 @@ class Comparer:
         """Read what the other nodes ask for, or have answered. Raises StoreUnavailable."""
         self._began_s = _now_s()
         await self._tracked.look()
-        if self._tracked.all:
+        if self._tracked.all or self._tracked.absent():
             await self._hear(look, [each for each in await look.nodes() if each.holder.node != self._here])
             if due := [each for each in self._tracked.all.values() if self._is_due(each)]:
                 await self._tracked.read(due)
                 self._tell_disks()
-            await self._lifetimes.look()
+            await self._lifetimes.look(self._peers)
         await self._apply()
 
     def _is_due(self, each: Tracked) -> bool:
@@ -110,7 +110,7 @@ class Comparer:
 
     def listed(self, mine: Published) -> Published:
         """Add the names by which a node with the same UUIDs finds this one."""
-        names = {disk.content().uuid_name for _, disk in self._disks() if disk.record.uuids} if self._nearby else ()
+        names = {each.uuid_name for each in self._contents() if each.uuids} if self._nearby else ()
         return replace(mine, former=mine.former.union(names)) if names else mine
 
     def added_to(self, mine: Published) -> Published:
@@ -121,8 +121,15 @@ class Comparer:
             is_guarded = self._guarded.get(each.own.lun) == record.name and (record.id, record.name) in kept
             if record.claimed and is_guarded and unleased.isdisjoint((ANY_LUN, record.name)):
                 disk.record = replace(record, claimed=False)
-        entries = frozenset(disk.content().entry() for _, disk in self._disks())
+        entries = frozenset(each.entry() for each in self._contents())
         return replace(mine, contents=entries) if entries else mine
+
+    def _contents(self) -> list[Content]:
+        """The claim on an absent disk stays published until the file has lost it."""
+        here = {each.compared.record.id for each in self._tracked.all.values() if each.compared}
+        records = {x.id: x for x in (*self._tracked.absent(), *(self._on_disk or ())) if x.is_nameless_claim}
+        absent = (x.while_absent(self._here) for x in records.values() if x.id not in here)
+        return [*(disk.content() for _, disk in self._disks()), *absent]
 
     async def settle(self, look: Telling, own: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None:
         """Decide by a look after the publication. Raises StoreUnavailable."""

@@ -3,17 +3,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Protocol
 
 from enforcer.daemon.contents.tracked_disks import Tracked, TrackedDisks
 from enforcer.storage.names import is_node_only
+from enforcer.workflow.contents.compared_disk import Peer, Record
 
 
 class Found(Protocol):
     @property
     def uuids(self) -> Mapping[str, frozenset[str]]: ...
+
+    @property
+    def lines(self) -> Mapping[str, frozenset[str]]: ...
+
+    @property
+    def missing(self) -> frozenset[str]: ...
 
 
 class Signs(Protocol):
@@ -33,17 +40,29 @@ class Lifetimes:
     def __init__(self, tracked: TrackedDisks, signs: Signs) -> None:
         self._tracked, self._signs = tracked, signs
 
-    async def look(self) -> None:
-        """Note the signs of each disk in its record. A shutdown takes them away, so the old ones stay then."""
-        disks = [x.compared for lun, x in self._tracked.all.items() if x.compared and is_node_only(lun)]
-        if not disks:
-            return
-        await self._signs.look()
-        signs, is_between_boots = self._signs.found, self._signs.is_between_boots()
+    async def look(self, peers: Sequence[Peer]) -> None:
+        """Note the signs of each disk in its record, and end the claims on absent disks that the boot does not need."""
+        tracked = self._tracked
+        disks = [x.compared for lun, x in tracked.all.items() if x.compared and is_node_only(lun)]
+        if disks or tracked.absent():
+            await self._signs.look()
         for disk in (each for each in disks if not each.record.name):
-            record = disk.record
-            labels = {*signs.uuids.get(record.lun, ()), *(record.labels if is_between_boots else ())}
-            disk.record = replace(record, labels=tuple(sorted(labels)))
+            disk.record = self._with_signs(disk.record)
+        tracked.end_claims([each for each in tracked.absent() if not self._stays(each, peers)])
+
+    def _with_signs(self, record: Record) -> Record:
+        """Keep the old ones during a shutdown, which takes disks away, and while a line misses its device."""
+        signs = self._signs.found
+        keeps = self._signs.is_between_boots() or not signs.missing.isdisjoint(record.lines)
+        labels = {*signs.uuids.get(record.lun, ()), *(record.labels if keeps else ())}
+        lines = {*signs.lines.get(record.lun, ()), *(record.lines if keeps else ())}
+        return replace(record, labels=tuple(sorted(labels)), lines=tuple(sorted(lines)))
+
+    def _stays(self, absent: Record, peers: Sequence[Peer]) -> bool:
+        """An absent disk cannot be compared, so its claim yields to each live node that may have it."""
+        if any(x.live and x.content.uuids == absent.uuids and x.content.disk not in absent.copies for x in peers):
+            return False
+        return not (self._tracked.knows_all and self._signs.found.missing.isdisjoint(absent.lines))
 
     async def inherit(self, each: Tracked) -> bool:
         """Claim a new disk without the store, if it has a UUID of a private one that is gone. A blank one is open."""

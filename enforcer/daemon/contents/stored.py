@@ -42,5 +42,5 @@ def _record(fields: dict[str, Any]) -> Record:
     id_, lun, place, uuids, name = (str(fields[key]) for key in ("id", "lun", "place", "uuids", "name"))
     claimed, contested, followed, drbd = (fields[x] is True for x in ("claimed", "contested", "followed", "below_drbd"))
     sharers, copies = (tuple(map(str, fields[key])) for key in ("sharers", "copies"))
-    labels = tuple(map(str, fields.get("labels", ())))
-    return Record(id_, lun, place, uuids, name, claimed, contested, followed, drbd, sharers, copies, labels)
+    labels, lines = (tuple(map(str, fields.get(key, ()))) for key in ("labels", "lines"))
+    return Record(id_, lun, place, uuids, name, claimed, contested, followed, drbd, sharers, copies, labels, lines)

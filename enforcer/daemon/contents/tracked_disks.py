@@ -7,7 +7,7 @@ import asyncio
 import logging
 import math
 import os
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
 from enforcer.daemon.contents.own_disks import OwnDisk, OwnDisks
@@ -58,6 +58,7 @@ class TrackedDisks:
     def __init__(self, here: str, own: OwnDisks, records: Iterable[Record], *, all_private: bool) -> None:
         self._here, self._own, self._all_private = here, own, all_private
         self._spare = [*records]  # of disks that are absent or unread
+        self._left = set[str]()  # the ids of those that are private, and whose disks were here since the start
         self._from_before = set[str]()  # the LUNs that count as private
         self.all: dict[str, Tracked] = {}
         self.without_room: list[OwnDisk] = []
@@ -73,7 +74,7 @@ class TrackedDisks:
 
     def absent(self) -> list[Record]:
         """List the private disks without an identity that are gone or unread."""
-        return [x for x in self._spare if x.claimed and not x.name and is_node_only(x.lun)]
+        return [each for each in self._spare if each.is_nameless_claim]
 
     def names(self) -> dict[str, str]:
         """Give the content names by the LUNs of the hardware. An unread disk has the name that it had last."""
@@ -106,9 +107,16 @@ class TrackedDisks:
                 each.compared.record = Record(each.compared.record.id, lun, disk.place, below_drbd=True)
 
     def end_absent_claims(self) -> None:
-        """Call it when the store has this node's entries. Those of absent disks are not among them."""
+        """Call it when the store has this node's entries. Of absent disks, only those of :meth:`absent` have one."""
         if self.knows_all:
-            self._spare = [replace(each, claimed=False) if each.claimed else each for each in self._spare]
+            self.end_claims([x for x in self._spare if x.claimed and not x.is_nameless_claim])
+
+    def end_claims(self, absent: Collection[Record]) -> None:
+        """End these claims. The record of a disk that this daemon has seen leave ends too."""
+        ended = {each.id for each in absent}
+        kept = (x for x in self._spare if not (x.id in ended and x.id in self._left))
+        self._spare = [replace(each, claimed=False) if each.id in ended else each for each in kept]
+        self._left -= ended
 
     def note_use(self, dev: DevNum) -> Tracked | None:
         """Note that this node may have written to a device, and return its disk."""
@@ -174,14 +182,25 @@ class TrackedDisks:
     def _begin(self, each: Tracked, record: Record | None) -> ComparedDisk:
         own = each.own
         self._spare = [other for other in self._spare if other is not record]
+        if record and record.id in self._left:
+            self._left.remove(record.id)
+            record = _as_new(record) if record.copies else record
         record = replace(record or Record(word(), own.lun), lun=own.lun, place=own.place)
         hardware = "" if is_node_only(own.lun) else short_hash(own.lun)
         each.compared = ComparedDisk(self._here, record, word, hardware=hardware, world_wide=own.world_wide)
         return each.compared
 
     def _drop(self, lun: str, *, is_left_out: bool) -> None:
-        """The claim on a disk that has left ends at once. Whatever comes in its place is not its copies' copy."""
+        """Only the claim on a disk of the boot may outlast its disk."""
         disk = self.all.pop(lun).compared
         self._from_before.discard(lun)
         if disk and (disk.record.below_drbd or (disk.record.name and not is_left_out)):
-            self._spare.append(replace(disk.record, claimed=False, id=word(), copies=()))
+            self._spare.append(_as_new(disk.record))
+        elif disk and disk.is_private and disk.record.lines and not is_left_out:
+            self._spare.append(disk.record)
+            self._left.add(disk.record.id)
+
+
+def _as_new(record: Record) -> Record:
+    """Whatever comes in the place of a disk that has left may be one of its copies."""
+    return replace(record, claimed=False, id=word(), copies=())

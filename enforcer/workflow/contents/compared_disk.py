@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from enforcer.model.disk_content import NAME, Content, short_hash
+from enforcer.storage.names import is_node_only
 from enforcer.workflow.contents.readings import Outcome, Readings
 
 _MOST_WORDS = 8  # in a list of one entry; further nodes have their turn when these are done
@@ -37,6 +38,16 @@ class Record:
     sharers: tuple[str, ...] = ()  # the other nodes that have had the name
     copies: tuple[str, ...] = ()  # as ``Content.disk``
     labels: tuple[str, ...] = ()  # of a disk without an identity: each UUID that udev has found on it
+    lines: tuple[str, ...] = ()  # and the device paths of the boot's lines that lead to it
+
+    @property
+    def is_nameless_claim(self) -> bool:
+        """Tell whether it is private, and only its UUIDs tell which disk it is."""
+        return self.claimed and not self.name and is_node_only(self.lun)
+
+    def while_absent(self, here: str) -> Content:
+        """Make the entry of a private disk that cannot be read now."""
+        return Content(self.uuids, short_hash(here, self.id), self.id, claimed=True)
 
 
 class Peer(NamedTuple):
