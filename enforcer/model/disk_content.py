@@ -41,6 +41,7 @@ class Content(NamedTuple):
     claimed: bool = False  # its node may use it without the lease of a content name
     used: bool = False  # only told while that matters to a comparison
     followed: bool = False  # its node has seen another one write to it, so it is no untouched copy
+    of_boot: bool = False  # the claim ends with this boot of its node, and so with a fencing
 
     @property
     def state(self) -> str:
@@ -48,7 +49,7 @@ class Content(NamedTuple):
         return self.run + self.digest[:6]
 
     def entry(self) -> str:
-        flags = "w" * self.world_wide + "c" * self.claimed + "u" * self.used + "f" * self.followed
+        flags = "w" * self.world_wide + "c" * self.claimed + "u" * self.used + "f" * self.followed + "b" * self.of_boot
         return ENTRY + ":".join((*self[:7], ",".join(self.answers), ",".join(self.same), flags))
 
     def may_be(self, other: Content) -> bool:
@@ -72,9 +73,14 @@ def contents_in(entries: Iterable[str]) -> list[Content]:
         if len(fields) >= 10 and (not fields[4] or (is_content_name(fields[4]) and fields[4][len(NAME) :].isalnum())):
             uuids, disk, run, hardware, name, digest, question = fields[:7]
             answers, same = (tuple(filter(None, each.split(","))) for each in fields[7:9])
-            flags = (flag in fields[9] for flag in "wcuf")
+            flags = (flag in fields[9] for flag in "wcufb")
             found.append(Content(uuids, disk, run, hardware, name, digest, question, answers, same, *flags))
     return found
+
+
+def has_claim_of_boot(entries: Iterable[str]) -> bool:
+    """Tell whether a fencing of the node with these entries would free a disk without an identity."""
+    return any(each.claimed and each.of_boot for each in contents_in(entries))
 
 
 def have_to_compare(mine: Iterable[Content], entries: Iterable[str]) -> bool:

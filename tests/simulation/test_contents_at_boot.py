@@ -1,12 +1,15 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A private disk without an identity mounts at a boot, when the store is away, whatever has happened to it before."""
+"""A private disk without an identity mounts at a boot, when the store is away, unless it moves between nodes."""
 
 import pytest
-from lab_site import away, check, end, restart
+from lab_site import TTL_S, ask, away, check, end, restart
 from test_contents import SETTLE_S, Disk, attach, boot, mount
 
+from enforcer.daemon.claims.signs import Signs
+from enforcer.daemon.contents.lifetimes import Lifetimes
 from enforcer.model.resource import DevNum
 from enforcer.storage import system
+from enforcer.workflow.leasing._peer_uses import PeerUses
 from tools.rig import labels
 from tools.simulation.play import READY_S
 from tools.simulation.scheduler import sleep, world
@@ -204,5 +207,92 @@ def test_the_claim_on_the_absent_disk_of_a_line_ends_only_when_its_node_sees_tha
         assert mount(site, 1, attach(two, lun)).began is runs
         with away(one):
             assert mount(site, 0, boot_with(one, {1: lun}, files=FSTAB)[1]).began is not runs
+
+    check(story)
+
+
+def fence(node, by):
+    node.power_off()
+    sleep(2 * TTL_S)
+    ask(by, "fence-confirm", node=node.name, boot_id=node.boot.id)
+
+
+def visit(site, number, lun):
+    """Use a disk on a node, and detach it again."""
+    disk = attach(site.nodes[number], lun)
+    end(mount(site, number, disk))
+    sleep(SETTLE_S)
+    site.nodes[number].boot.kernel.block.remove(disk)
+    sleep(SETTLE_S)
+
+
+def test_a_disk_that_is_attached_to_one_node_at_a_time_fails_over_and_back():
+    def story(site):
+        (one, two), lun = site.nodes, Disk()
+        visit(site, 1, lun)
+        restart(site)
+        assert mount(site, 0, attach(one, lun)).began
+        sleep(SETTLE_S)
+        one.power_off()
+        sleep(2 * TTL_S)
+        there = attach(two, lun)
+        assert mount(site, 1, there).error
+        fence(one, two)
+        assert mount(site, 1, there).began
+        with away(one):
+            assert mount(site, 0, boot(one, lun)).error
+            boot_with(one, {})
+        sleep(SETTLE_S)
+        fence(two, one)
+        assert mount(site, 0, attach(one, lun)).began
+
+    check(story)
+
+
+@pytest.mark.parametrize("has_line", [False, True])
+@pytest.mark.parametrize("mover", ["pacemaker", "pod", "another node"])
+def test_a_fencing_ends_the_claim_on_a_disk_that_moves_unless_the_boot_mounts_it(monkeypatch, mover, has_line):
+    make_signs, make, learn, peer_uses = Signs.__init__, Lifetimes.__init__, PeerUses.learn, set()
+
+    def with_resource(self, devices, disks, _, cib):
+        async def managed():
+            return [x.own for x in devices.known.values() if x.own.name == "vdb" and mover == "pacemaker"]
+
+        make_signs(self, devices, disks, managed, cib)
+
+    monkeypatch.setattr(PeerUses, "learn", lambda self, records: peer_uses.add(self) or learn(self, records))
+    monkeypatch.setattr(Signs, "__init__", with_resource)
+    monkeypatch.setattr(Lifetimes, "__init__", lambda *words, has_pods: make(*words, has_pods=mover == "pod"))
+
+    def story(site):
+        (one, two), lun, files = site.nodes, Disk(), FSTAB if has_line else {}
+        if mover == "another node":
+            visit(site, 1, lun)
+        end(mount(site, 0, disk := attach(one, lun)))
+        sleep(SETTLE_S)
+        with away(one):
+            restart(site)
+            assert mount(site, 0, disk).began
+        peer_uses.clear()
+        for path, text in files.items():
+            one.boot.kernel.machine.write(path, text)
+        sleep(SETTLE_S)
+        awaited = {each.node for uses in peer_uses for each in uses.holders()}  # whose fencing by Pacemaker counts
+        assert awaited == (set() if has_line else {one.name})
+        fence(one, two)
+        assert mount(site, 1, attach(two, lun)).began is not has_line
+        with away(one):
+            assert mount(site, 0, boot_with(one, {1: lun}, files=files)[1]).began is has_line
+
+    check(story)
+
+
+def test_a_private_disk_mounts_at_boot_after_its_snapshot_has_left_a_backup_host():
+    def story(site):
+        one, lun = site.nodes[0], Disk()
+        end(mount(site, 0, attach(one, lun)))
+        visit(site, 1, Disk(8))
+        with away(one):
+            assert mount(site, 0, boot(one, lun)).began
 
     check(story)

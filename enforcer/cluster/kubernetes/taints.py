@@ -31,6 +31,7 @@ from enforcer.cluster.kubernetes.sessions import Sessions, is_news, node_path
 from enforcer.cluster.kubernetes.stances import state_in
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS
+from enforcer.model.disk_content import has_claim_of_boot
 from enforcer.model.disk_facts import uses_in
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Holder
@@ -125,7 +126,7 @@ class Taints:
         if found is None:
             return False
         uses, state = uses_in(found.entries), state_in(found.entries, found.holder.boot_id)
-        if any(not use.system for use in uses):
+        if any(not use.system for use in uses) or has_claim_of_boot(found.entries):
             return True
         if state is None:
             return False

@@ -63,6 +63,7 @@ class Comparer:
         self._began_s = self._quick_until_s = -math.inf
         self._dialogue: object = None
         self._on_disk: list[Record] | None = None
+        self._may_have = {*tracked.records()}  # what a later start may find, also after a write that has failed
         self._writing: asyncio.Task[None] | None = None
         self._trouble = ""
 
@@ -127,20 +128,26 @@ class Comparer:
     def _contents(self) -> list[Content]:
         """The claim on an absent disk stays published until the file has lost it."""
         here = {each.compared.record.id for each in self._tracked.all.values() if each.compared}
-        records = {x.id: x for x in (*self._tracked.absent(), *(self._on_disk or ())) if x.is_nameless_claim}
-        absent = (x.while_absent(self._here) for x in records.values() if x.id not in here)
-        return [*(disk.content() for _, disk in self._disks()), *absent]
+        absent = (x for x in (*self._tracked.absent(), *self._may_have) if x.is_nameless_claim and x.id not in here)
+        return [
+            *(
+                x.content()._replace(of_boot=self._lifetimes.is_of_boot(x.record, self._may_have))
+                for _, x in self._disks()
+            ),
+            *(each.while_absent(self._here) for each in absent),
+        ]
 
     async def settle(self, look: Telling, own: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None:
         """Decide by a look after the publication. Raises StoreUnavailable."""
         self._guarded = {**self._devices.content_names}
+        await self._hear(look, others)  # also without a disk, because one may come from another node
         if self._tracked.all:
-            await self._hear(look, others)
             published = {x.disk: x for record in own if record.live for x in contents_in(record.luns)}
             members = {each.holder.node for each in others}
             for _, disk in self._disks():
                 if (content := published.get(disk.content().disk)) and content.name == disk.record.name:
                     disk.settle(content, members, self._leased)
+                    disk.record = self._lifetimes.settled(disk.record, content, members)
                     self._looked_s[content.name] = self._began_s
         self._tracked.end_absent_claims()
         await self._apply()
@@ -156,14 +163,15 @@ class Comparer:
                 self._told[node] = record.luns, contents_in(record.luns)
         live = {each.holder.node for each in others if each.live and each.luns}
         known = {each.content.uuids for each in self._peers}
-        self._peers = [Peer(node, node in live, x) for node, (_, contents) in self._told.items() for x in contents]
+        peers = [Peer(node, node in live, x) for node, (_, contents) in self._told.items() for x in contents]
+        self._peers = await self._lifetimes.hear(self._peers, peers, others)
         new = [each.content for each in self._peers if each.content.uuids not in known]
         for each in self._tracked.all.values() if new else ():
             is_late = not each.own.world_wide or not all(content.world_wide for content in new)
             each.is_due |= is_late and not (each.left_out or each.own.is_apart)  # that node may have formatted it
         leased = frozenset[str]()
         is_named_alone = not {*self._devices.content_names.values()} <= {each.content.name for each in self._peers}
-        if is_named_alone or any(each.content.name and not each.live for each in self._peers):
+        if self._tracked.all and (is_named_alone or any(x.content.name and not x.live for x in self._peers)):
             leases = (each for each in await look.leases() if each.liveness not in TAKEN_OVER)
             leased = frozenset(x.lease.resource.lun for x in leases if x.lease.holder.node != self._here)
         self._leased = leased
@@ -218,13 +226,14 @@ class Comparer:
     async def _write_soon(self) -> None:
         """Write in a thread, one write at a time. A slow disk delays neither verdicts nor rounds."""
         if (self._writing is None or self._writing.done()) and (records := self._tracked.records()) != self._on_disk:
+            self._may_have.update(records)
             self._writing = asyncio.create_task(self._write(records))
             await asyncio.wait({self._writing}, timeout=_WRITE_S)
 
     async def _write(self, records: list[Record]) -> None:
         try:
             await asyncio.to_thread(self._file.write, records)
-            self._on_disk, self._trouble = records, ""
+            self._on_disk, self._may_have, self._trouble = records, {*records}, ""
         except OSError as error:
             if str(error) != self._trouble:
                 log.error("the next enforcerd will not know which disks without an identity are shared: %s", error)

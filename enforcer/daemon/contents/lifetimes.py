@@ -3,11 +3,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence, Set
 from dataclasses import replace
 from typing import Protocol
 
 from enforcer.daemon.contents.tracked_disks import Tracked, TrackedDisks
+from enforcer.model.disk_content import Content
+from enforcer.model.lease import NodeRecord
+from enforcer.model.roster import Boot, boot_of
 from enforcer.storage.names import is_node_only
 from enforcer.workflow.contents.compared_disk import Peer, Record
 
@@ -21,6 +24,15 @@ class Found(Protocol):
 
     @property
     def missing(self) -> frozenset[str]: ...
+
+    @property
+    def booted(self) -> frozenset[str]: ...
+
+    @property
+    def stacked(self) -> frozenset[str]: ...
+
+    @property
+    def managed(self) -> frozenset[str]: ...
 
 
 class Signs(Protocol):
@@ -37,18 +49,69 @@ class Signs(Protocol):
 
 
 class Lifetimes:
-    def __init__(self, tracked: TrackedDisks, signs: Signs) -> None:
-        self._tracked, self._signs = tracked, signs
+    """``fences()`` lists the fenced boots. ``has_pods``: any disk that the boot does not use may be a pod's."""
+
+    def __init__(
+        self,
+        boot_id: str,
+        tracked: TrackedDisks,
+        signs: Signs,
+        fences: Callable[[], Awaitable[Collection[Boot]]],
+        *,
+        has_pods: bool,
+    ) -> None:
+        self._boot_id, self._tracked, self._signs, self._fences = boot_id, tracked, signs, fences
+        self._has_pods = has_pods
+        self._of_boot = set[str]()  # the ids of the records whose claims are to end with the boot
 
     async def look(self, peers: Sequence[Peer]) -> None:
         """Note the signs of each disk in its record, and end the claims on absent disks that the boot does not need."""
         tracked = self._tracked
-        disks = [x.compared for lun, x in tracked.all.items() if x.compared and is_node_only(lun)]
+        disks = [(x.own, x.compared) for x in tracked.all.values() if x.compared and x.own.is_nameless]
         if disks or tracked.absent():
             await self._signs.look()
-        for disk in (each for each in disks if not each.record.name):
-            disk.record = self._with_signs(disk.record)
+        self._of_boot = set()
+        for own, disk in disks:
+            disk.record = record = self._with_signs(disk.record)
+            if own.is_apart:  # no other node hears of its claim
+                disk.record = replace(record, boot="")
+            elif self._moves(record):
+                disk.record = replace(record, boot=self._boot_id)
+                self._of_boot.add(record.id)
         tracked.end_claims([each for each in tracked.absent() if not self._stays(each, peers)])
+
+    def is_of_boot(self, record: Record, in_file: Collection[Record]) -> bool:
+        """Tell whether to publish its claim as one that a fencing ends. ``in_file``: all that the file may have."""
+        return record.id in self._of_boot and not any(x.id == record.id and x.claimed and not x.boot for x in in_file)
+
+    def settled(self, record: Record, published: Content, members: Set[str]) -> Record:
+        """Let a claim last once the store has it so, and forget retired nodes."""
+        boot = record.boot if published.of_boot or record.id in self._of_boot else ""
+        return replace(record, boot=boot, former=tuple(each for each in record.former if each in members))
+
+    async def hear(self, before: Sequence[Peer], now: Sequence[Peer], others: Sequence[NodeRecord]) -> list[Peer]:
+        """Note the disks that have left other nodes, and take the claims off that a fencing has ended.
+
+        Raises StoreUnavailable.
+        """
+        waiting = {x.told.record.uuids for x in self._tracked.all.values() if x.told and not x.told.is_private}
+        ended = [
+            x for x in now if not x.live and x.content.claimed and x.content.of_boot and x.content.uuids in waiting
+        ]
+        fences = await self._fences() if ended else ()
+        unfenced = {x.holder.node for x in others if x.live or x.luns_unknown or boot_of(x.holder) not in fences}
+        ended = [each for each in ended if each.node not in unfenced]
+        there, members = {(x.node, x.content.uuids) for x in now}, {each.holder.node for each in others}
+        for peer in (*ended, *(x for x in before if x.node in members and (x.node, x.content.uuids) not in there)):
+            if peer.content.uuids and not peer.content.world_wide:
+                self._tracked.note_former(peer)
+        return [x._replace(content=x.content._replace(claimed=False)) if x in ended else x for x in now]
+
+    def _moves(self, record: Record) -> bool:
+        """The boot cannot wait for the store, so the claim on a disk that it uses always lasts."""
+        signs, lun = self._signs.found, record.lun
+        may_move = bool(record.former) or lun in signs.managed or (self._has_pods and lun not in signs.stacked)
+        return may_move and not (record.lines or lun in signs.booted)
 
     def _with_signs(self, record: Record) -> Record:
         """Keep the old ones during a shutdown, which takes disks away, and while a line misses its device."""
@@ -70,7 +133,7 @@ class Lifetimes:
         if not (disk and is_node_only(each.own.lun) and tracked.absent() and tracked.knows_all):
             return False
         words, record = await self._signs.content_of(each.own.lun), disk.record
-        if record.name or record.claimed or record.contested:
+        if record.name or record.claimed or record.contested or record.former or record.boot:
             return False
-        disk.record = replace(record, claimed=any(words.intersection(x.labels) for x in tracked.absent()))
+        disk.record = replace(record, claimed=any(words.intersection(x.labels) for x in tracked.absent() if not x.boot))
         return disk.record.claimed

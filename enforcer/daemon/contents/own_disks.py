@@ -48,6 +48,11 @@ class OwnDisk:
         return self.paths[0].name
 
     @property
+    def is_nameless(self) -> bool:
+        """Tell whether it has neither an identity nor a content name."""
+        return is_node_only(self.paths[0].resources[0].lun)
+
+    @property
     def world_wide(self) -> bool:
         return self.lun.startswith(_WORLD_WIDE) and not self.paths[0].unidentified
 

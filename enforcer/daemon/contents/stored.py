@@ -42,5 +42,6 @@ def _record(fields: dict[str, Any]) -> Record:
     id_, lun, place, uuids, name = (str(fields[key]) for key in ("id", "lun", "place", "uuids", "name"))
     claimed, contested, followed, drbd = (fields[x] is True for x in ("claimed", "contested", "followed", "below_drbd"))
     sharers, copies = (tuple(map(str, fields[key])) for key in ("sharers", "copies"))
-    labels, lines = (tuple(map(str, fields.get(key, ()))) for key in ("labels", "lines"))
-    return Record(id_, lun, place, uuids, name, claimed, contested, followed, drbd, sharers, copies, labels, lines)
+    labels, lines, former = (tuple(map(str, fields.get(key, ()))) for key in ("labels", "lines", "former"))
+    signs = labels, lines, former, str(fields.get("boot", ""))
+    return Record(id_, lun, place, uuids, name, claimed, contested, followed, drbd, sharers, copies, *signs)

@@ -16,8 +16,8 @@ from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.disk_content import short_hash
 from enforcer.model.resource import DevNum
 from enforcer.storage.fingerprints import Fingerprint
-from enforcer.storage.names import is_node_only
-from enforcer.workflow.contents.compared_disk import ComparedDisk, Record
+from enforcer.storage.names import is_node_only, node_name
+from enforcer.workflow.contents.compared_disk import ComparedDisk, Peer, Record
 
 log = logging.getLogger(__name__)
 SELDOM_S = 30.0  # between two readings that may well be in vain
@@ -118,6 +118,23 @@ class TrackedDisks:
         self._spare = [replace(each, claimed=False) if each.id in ended else each for each in kept]
         self._left -= ended
 
+    def note_former(self, peer: Peer) -> None:
+        """Note that a disk has left another node. If it has not come here yet, a spare record waits for it."""
+
+        def noted(record: Record) -> Record:
+            is_another = record.claimed or record.name or peer.content.disk in record.copies
+            if is_another or record.uuids != peer.content.uuids:
+                return record
+            return replace(record, former=tuple(sorted({*record.former, peer.node})))
+
+        if all(each.uuids != peer.content.uuids for each in self.records()):
+            self._spare.append(Record(word(), node_name(peer.node, ""), uuids=peer.content.uuids))
+        spare = [*map(noted, self._spare)]
+        hints = [x for x in spare if not (x.claimed or x.name or x.below_drbd)]  # they make room first
+        self._spare = [x for x in spare if x not in hints[: max(0, len(spare) - MOST_DISKS)]]
+        for disk in filter(None, (each.compared for each in self.all.values())):
+            disk.record = noted(disk.record)
+
     def note_use(self, dev: DevNum) -> Tracked | None:
         """Note that this node may have written to a device, and return its disk."""
         found = next((each for each in self.all.values() if dev in each.own.devices), None)
@@ -199,6 +216,8 @@ class TrackedDisks:
         elif disk and disk.is_private and disk.record.lines and not is_left_out:
             self._spare.append(disk.record)
             self._left.add(disk.record.id)
+        elif disk and disk.record.former and not is_left_out:
+            self._spare.append(_as_new(disk.record))
 
 
 def _as_new(record: Record) -> Record:

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 from enforcer.cluster.store import TellsNearby
 from enforcer.daemon.contents.comparer import Comparer
@@ -13,6 +14,7 @@ from enforcer.daemon.contents.stored import RecordFile
 from enforcer.daemon.contents.tracked_disks import TrackedDisks
 from enforcer.daemon.core import Base
 from enforcer.kernel.tables import Tables
+from enforcer.settings import StoreKind
 from enforcer.storage import content_names
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.use_counts import Uses
@@ -26,9 +28,12 @@ async def recall(base: Base, tables: Tables, devices: Devices, signs: Signs) -> 
     records = await asyncio.to_thread(file.read)
     after_0_6 = records is None and await asyncio.to_thread(base.seen_file.exists)
     own = OwnDisks(devices, base.policy, Uses(tables, base.disks), base.disks)
-    tracked = TrackedDisks(base.me.node, own, records or (), all_private=after_0_6)
+    boot_id = base.me.boot_id
+    kept = (x if x.boot in ("", boot_id) else replace(x, claimed=False, boot=boot_id) for x in records or ())
+    tracked = TrackedDisks(base.me.node, own, kept, all_private=after_0_6)
     nearby = isinstance(base.store, TellsNearby)
-    lifetimes = Lifetimes(tracked, signs)
+    has_pods = base.settings.store.kind is StoreKind.KUBERNETES
+    lifetimes = Lifetimes(boot_id, tracked, signs, base.store.fences, has_pods=has_pods)
     comparer = Comparer(base.me.node, devices, own, tracked, file, base.store_state, lifetimes=lifetimes, nearby=nearby)
     await comparer.refresh()
     return comparer

@@ -4,6 +4,7 @@
 - A disk is private only if a look after the publication of its claim shows no node in the way.
 - A node is in the way until its disk is proven a copy, or until it has the same name and has withdrawn its claim.
 - A claim stays published until the name is on disk, and each use that began under the claim has its lease.
+- A claim is published as ending with the boot only while the file cannot have it as a lasting one.
 - A disk that has a name is leased only after a recent look. So a silent node without a lease is in nobody's way.
 
 The random word of a question proves that the reading in its answer is fresh, and that its node lives.
@@ -39,6 +40,8 @@ class Record:
     copies: tuple[str, ...] = ()  # as ``Content.disk``
     labels: tuple[str, ...] = ()  # of a disk without an identity: each UUID that udev has found on it
     lines: tuple[str, ...] = ()  # and the device paths of the boot's lines that lead to it
+    former: tuple[str, ...] = ()  # and the other nodes that had it before it came here
+    boot: str = ""  # and the id of the boot with which its claim ends; empty if the claim lasts
 
     @property
     def is_nameless_claim(self) -> bool:

@@ -23,6 +23,7 @@ from enforcer.cluster.claims import fence_command
 from enforcer.cluster.rosters import HasRosters
 from enforcer.cluster.store import FindsUses, LeaseStore
 from enforcer.model._moves import CURRENT_S, to_follow
+from enforcer.model.disk_content import has_claim_of_boot
 from enforcer.model.disk_facts import MOVED, UnleasedUse, uses_in
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import (
@@ -130,8 +131,12 @@ class PeerUses:
         ]
 
     def holders(self) -> set[Holder]:
-        """List the nodes that use a LUN of this node without a lease, as of the last round."""
-        return {use.holder for lun in self._by_lun.keys() & self._listed for use in self._by_lun[lun]}
+        """List the nodes that use a LUN of this node without a lease, as of the last round.
+
+        A disk without an identity may come here only after a fencing, so each claim that ends with one counts too.
+        """
+        claimants = {x.holder for x in self._records if x.holder.node != self._me.node and has_claim_of_boot(x.luns)}
+        return claimants | {use.holder for lun in self._by_lun.keys() & self._listed for use in self._by_lun[lun]}
 
     async def as_leases(self, node: str) -> list[HeldLease]:
         """Describe one node's uses of the LUNs here as leases, for its fencing. Raises StoreUnavailable."""

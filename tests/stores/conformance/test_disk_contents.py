@@ -49,7 +49,7 @@ class Guest:
         own = OwnDisks(devices, policy, Uses(tables, disks), disks)
         tracked, nearby = TrackedDisks(here, own, (), all_private=False), isinstance(store, TellsNearby)
         file, signs = RecordFile(root / "file"), Signs(devices, disks, AsyncMock(return_value=()), tuple)
-        lifetimes = Lifetimes(tracked, signs)
+        lifetimes = Lifetimes(node.holder.boot_id, tracked, signs, store.fences, has_pods=nearby)
         self.comparer = Comparer(here, devices, own, tracked, file, StoreState(), lifetimes=lifetimes, nearby=nearby)
         report = Report(node.holder, policy, Coverage(devices, policy, knows_all=not nearby), dict, tuple, "")
         self._neighbours = Neighbours(
@@ -88,5 +88,8 @@ def test_two_nodes_name_their_disk_a_copy_stays_private_and_a_dead_owner_is_in_t
         assert [each.disk.guarding.guarded for each in (one, two, copy)] == [True, True, False]
         await nodes[2].crash()
         await until(lambda: is_refused(late, "node-2"))
+        if isinstance(nodes[3].store, TellsNearby):  # there it may be a pod's disk
+            await nodes[3].store.fence_confirm("node-2", nodes[2].holder.boot_id, "a test", force=True)
+            await until(lambda: settled(one, two, late))
 
     play(cluster, scenario)
