@@ -126,9 +126,8 @@ class Plan:
 
     def _awaits_claim(self, device: Device) -> bool:
         survey, facts = self._survey, self._survey.devices[device.dev].facts
-        return (
-            facts.pending and device.dev not in survey.exempt and survey.enforces(device, replace(facts, unproven=True))
-        )
+        waits = facts.may_prove_private and device.dev not in survey.exempt
+        return waits and survey.enforces(device, replace(facts, unproven=True))
 
     def _add_private(self, disks: dict[str, Disk]) -> None:
         """Give each local disk the UUIDs of all that lies on it."""

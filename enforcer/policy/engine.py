@@ -62,6 +62,12 @@ class Facts:
     pending: bool = False  # and the next round may prove it
     claimed_by: frozenset[str] = frozenset()  # other nodes that may use one of the LUNs without a lease
     uncompared: bool = False  # only its content can tell whether another node has one of the disks, and has not yet
+    contested: bool = False  # and another node may have it
+
+    @property
+    def may_prove_private(self) -> bool:
+        """Tell whether it only waits for a round, or for its first reading."""
+        return self.pending or (self.uncompared and not self.contested)
 
 
 NO_FACTS = Facts()

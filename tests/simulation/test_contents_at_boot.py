@@ -1,12 +1,16 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """A private disk without an identity mounts at a boot, when the store is away, unless it moves between nodes."""
 
+import asyncio
+
 import pytest
 from lab_site import TTL_S, ask, away, check, end, restart
 from test_contents import SETTLE_S, Disk, attach, boot, mount
 
+from enforcer.daemon._hold import notes
 from enforcer.daemon.claims.signs import Signs
 from enforcer.daemon.contents.lifetimes import Lifetimes
+from enforcer.daemon.contents.own_disks import OwnDisks
 from enforcer.model.resource import DevNum
 from enforcer.storage import system
 from enforcer.workflow.leasing._peer_uses import PeerUses
@@ -294,5 +298,52 @@ def test_a_private_disk_mounts_at_boot_after_its_snapshot_has_left_a_backup_host
         visit(site, 1, Disk(8))
         with away(one):
             assert mount(site, 0, boot(one, lun)).began
+
+    check(story)
+
+
+@pytest.fixture
+def noted(monkeypatch):
+    """Collect what each note of the next boot says of the line."""
+    said, make = [], notes.make
+
+    def watched(*words):
+        note = make(*words)
+        said.extend(filter(None, [note.disks.get("/dev/vdb")]))
+        return note
+
+    monkeypatch.setattr(notes, "make", watched)
+    return said
+
+
+def test_the_note_keeps_the_line_of_a_private_disk_local_while_its_first_reading_is_slow(monkeypatch, noted):
+    read = OwnDisks.read
+
+    async def slowly(self, disk):
+        await asyncio.sleep(15)
+        return await read(self, disk)
+
+    def story(site):
+        one, lun = site.nodes[0], Disk()
+        with_line(one, lun)
+        sleep(SETTLE_S)
+        assert noted[-1] == "local"
+        noted.clear()
+        monkeypatch.setattr(OwnDisks, "read", slowly)
+        boot_with(one, {1: lun}, files=FSTAB)
+        sleep(3 * SETTLE_S)
+        assert {*noted} == {"local"}
+
+    check(story)
+
+
+def test_the_note_lets_the_line_of_a_disk_wait_that_a_silent_node_has_claimed(noted):
+    def story(site):
+        (one, two), lun = site.nodes, Disk()
+        assert mount(site, 1, attach(two, lun)).began
+        two.power_off()
+        with_line(one, lun)
+        sleep(SETTLE_S)
+        assert noted[-1] == "leased"
 
     check(story)

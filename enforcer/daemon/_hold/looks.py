@@ -51,10 +51,11 @@ class Node:
 
     def _until_settled(self, devices: Mapping[DevNum, Seen]) -> Mapping[DevNum, Seen]:
         """Most new disks prove private in a round, so only those that were held before count as enforced till then."""
-        pending = {dev: each for dev, each in devices.items() if each.facts.pending}
+        pending = {dev: each for dev, each in devices.items() if each.facts.may_prove_private}
         held = plan.memory_from(layers.stored(self.root)).held_luns() if pending else set()
         new = ((dev, x) for dev, x in pending.items() if held.isdisjoint(each.lun for each in x.device.resources))
-        return {**devices, **{dev: Seen(x.device, replace(x.facts, unproven=False)) for dev, x in new}}
+        hoped = {dev: Seen(x.device, replace(x.facts, unproven=False, uncompared=x.facts.contested)) for dev, x in new}
+        return {**devices, **hoped}
 
 
 class Cluster(NamedTuple):

@@ -74,7 +74,7 @@ def _need(line: Line, survey: Survey, layers: Sequence[Layer], facts: Facts, bef
     elif device and not (has_lost_its_disks(device) and old in (LEASED, MANAGED)):
         seen = survey.devices[device.dev]
         is_leased = any(needs_lease(policy, guards(policy, *seen), line) for policy in facts.policies.judged)
-        if seen.facts.pending and not (is_leased or seen.device.system):
+        if seen.facts.may_prove_private and not (is_leased or seen.device.system):
             return old  # it may have replaced a private disk, whose claim it then gets
     elif old in (LEASED, MANAGED):
         is_leased = True

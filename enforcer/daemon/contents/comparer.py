@@ -199,14 +199,15 @@ class Comparer:
         async with self._turn:
             devices, names = self._devices, self._tracked.names()
             waiting = frozenset(lun for lun, each in self._tracked.all.items() if _must_wait(each))
+            contested = frozenset(x.own.lun for x, disk in self._disks() if disk.record.contested) & waiting
             nameless = self._own.nameless
             if renamed := {lun for lun, _ in names.items() ^ devices.content_names.items()}:
-                await self._guard(Compared(nameless, waiting | renamed))
+                await self._guard(Compared(nameless, waiting | renamed, contested))
                 devices.content_names = names
                 for lun in sorted(renamed):
                     log.info("%s has %s", lun, f"the name {names[lun]}" if lun in names else "no content name any more")
                     await devices.look_at(devices.catalogue.numbers_on(lun))
-            await self._guard(Compared(nameless, waiting))
+            await self._guard(Compared(nameless, waiting, contested))
             await devices.judge_again(self._with_old_names())
         await self._write_soon()
 

@@ -26,13 +26,14 @@ class Compared(NamedTuple):
 
     nameless: frozenset[str]  # the disks without an identity that have been noticed; a further one must wait
     waiting: frozenset[str]
+    contested: frozenset[str]  # of those, the ones that another node may have
 
     def waits(self, lun: str) -> bool:
         return lun in self.waiting or (is_node_only(lun) and lun not in self.nameless)
 
     def differences(self, before: Compared) -> frozenset[str]:
         """Name the LUNs that must be judged again."""
-        return (self.nameless ^ before.nameless) | (self.waiting ^ before.waiting)
+        return (self.nameless ^ before.nameless) | (self.waiting ^ before.waiting) | (self.contested ^ before.contested)
 
 
 class OtherNodes:
@@ -74,8 +75,11 @@ class OtherNodes:
     def facts(self, device: Device, unresolved: str) -> Facts:
         """What the policy has to know of a device. ``unresolved``: why part of its use cannot be told."""
         facts = self._with_claims(device, unresolved)
-        waits = self.compared is not None and any(self.compared.waits(r.lun) for r in device.resources)
-        return replace(facts, uncompared=True) if waits else facts
+        if self.compared is None or not any(self.compared.waits(r.lun) for r in device.resources):
+            return facts
+        return replace(
+            facts, uncompared=True, contested=any(r.lun in self.compared.contested for r in device.resources)
+        )
 
     def _with_claims(self, device: Device, unresolved: str) -> Facts:
         seen_by, claims = self.seen_by(device), self.claims
