@@ -42,6 +42,7 @@ class Content(NamedTuple):
     used: bool = False  # only told while that matters to a comparison
     followed: bool = False  # its node has seen another one write to it, so it is no untouched copy
     of_boot: bool = False  # the claim ends with this boot of its node, and so with a fencing
+    copies: tuple[str, ...] = ()  # with a name: the disks of silent nodes that it has proven copies
 
     @property
     def state(self) -> str:
@@ -50,7 +51,7 @@ class Content(NamedTuple):
 
     def entry(self) -> str:
         flags = "w" * self.world_wide + "c" * self.claimed + "u" * self.used + "f" * self.followed + "b" * self.of_boot
-        return ENTRY + ":".join((*self[:7], ",".join(self.answers), ",".join(self.same), flags))
+        return ENTRY + ":".join((*self[:7], ",".join(self.answers), ",".join(self.same), flags, ",".join(self.copies)))
 
     def may_be(self, other: Content) -> bool:
         """Tell whether the two may be one disk, and no name of their hardware settles that."""
@@ -72,9 +73,11 @@ def contents_in(entries: Iterable[str]) -> list[Content]:
     for fields in (entry.removeprefix(ENTRY).split(":") for entry in entries if entry.startswith(ENTRY)):
         if len(fields) >= 10 and (not fields[4] or (is_content_name(fields[4]) and fields[4][len(NAME) :].isalnum())):
             uuids, disk, run, hardware, name, digest, question = fields[:7]
-            answers, same = (tuple(filter(None, each.split(","))) for each in fields[7:9])
-            flags = (flag in fields[9] for flag in "wcufb")
-            found.append(Content(uuids, disk, run, hardware, name, digest, question, answers, same, *flags))
+            lists = (*fields[7:9], "".join(fields[10:11]))
+            answers, same, copies = (tuple(filter(None, each.split(","))) for each in lists)
+            wide, claimed, used, followed, of_boot = (flag in fields[9] for flag in "wcufb")
+            words = uuids, disk, run, hardware, name, digest, question
+            found.append(Content(*words, answers, same, wide, claimed, used, followed, of_boot, copies))
     return found
 
 

@@ -530,3 +530,40 @@ def test_idle_rounds_neither_write_to_the_store_nor_read_the_disks(is_copy):
         assert (reads, site.etcd.records("seen/")) == ([], seen)
 
     check(story)
+
+
+def test_a_standby_that_gets_its_disk_again_takes_over_although_the_node_of_a_proven_copy_is_off():
+    def story(site):
+        (one, two, backup), lun = site.nodes, Disk()
+        here, there = attach(one, lun), attach(two, lun)
+        sleep(SETTLE_S)
+        assert mount(site, 0, here).began and mount(site, 2, attach(backup, Disk(8))).began
+        sleep(SETTLE_S)
+        backup.power_off()
+        two.boot.kernel.block.remove(there)
+        sleep(SETTLE_S)
+        there = attach(two, lun)
+        sleep(2 * SETTLE_S)
+        one.power_off()
+        sleep(2 * TTL_S)
+        ask(two, "fence-confirm", node=one.name, boot_id=one.boot.id)
+        assert mount(site, 1, there).began, refusal(site, 1, there)["reason"]
+
+    check(story, nodes=3)
+
+
+def test_a_standby_that_gets_the_copy_of_a_silent_node_in_place_of_its_disk_is_refused():
+    def story(site):
+        (one, two, backup), lun, snapshot = site.nodes, Disk(), Disk(8)
+        here, there = attach(one, lun), attach(two, lun)
+        sleep(SETTLE_S)
+        assert mount(site, 0, here).began and mount(site, 2, attach(backup, snapshot)).began
+        sleep(SETTLE_S)
+        with away(backup):
+            two.boot.kernel.block.remove(there)
+            sleep(2 * TTL_S)
+            there = attach(two, snapshot)
+            sleep(2 * SETTLE_S)
+            assert mount(site, 1, there).error
+
+    check(story, nodes=3)

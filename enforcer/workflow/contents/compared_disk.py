@@ -92,6 +92,7 @@ class ComparedDisk:
         """Make the entry to publish."""
         record, unnamed = self.record, [x for x in self._candidates() if not self._has_name(x)]
         questions = {x.content.question for x in self.peers if x.live}
+        silent = {x.content.disk for x in self.peers if record.name and not x.live}
         return self._shown._replace(
             uuids=record.uuids,
             name=record.name,
@@ -101,6 +102,7 @@ class ComparedDisk:
             claimed=record.claimed or not (record.name or self.in_the_way),
             used=self._is_used and bool(unnamed),
             followed=record.followed,
+            copies=tuple(each for each in record.copies if each in silent)[:_MOST_WORDS],
         )
 
     def hear(self, peers: Sequence[Peer], leased: Collection[str], *, is_used: bool) -> None:
@@ -117,6 +119,7 @@ class ComparedDisk:
         if not self.is_asking:
             self._shown = self._shown._replace(question="")
         self._agree()
+        self._adopt_copies()
         if is_used and self.record.uuids and not self.record.name:
             self.record = replace(self.record, claimed=True)  # nothing can refuse a use that runs
         self.in_the_way = () if self.is_private else [x for x in self._candidates() if self._bars(x, leased)]
@@ -247,6 +250,12 @@ class ComparedDisk:
         if names and min(names) != record.name:
             sharers = tuple(sorted({*record.sharers, *(x.node for x in same)}))
             self.record = replace(record, name=min(names), claimed=record.claimed or bool(record.name), sharers=sharers)
+
+    def _adopt_copies(self) -> None:
+        """A silent node cannot be asked. But its disk is a copy of this one if it is a copy of one that is the same."""
+        proven = {disk for x in self._same() if self._has_name(x) for disk in x.content.copies}
+        if new := proven.intersection(x.content.disk for x in self._candidates() if not x.live):
+            self.record = replace(self.record, copies=tuple(sorted({*self.record.copies, *new})))
 
     def _leave(self) -> None:
         """Give up the name. The nodes that do have this disk compare anew, and make another one."""

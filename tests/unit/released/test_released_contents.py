@@ -18,6 +18,7 @@ from enforcer.model.disk_facts import DiskFacts, Published
 SAMPLE = Path(__file__).with_name("contents.json")
 NAME = "content-5e0c41d2a9b37f60"
 FULL = Content("c41d", "9b1f", "3fa8", "70e2", NAME, "0d7e", "aa", ("bb", "cc"), ("dd",), True, True, True)
+FULL = FULL._replace(of_boot=True, copies=("ee",))
 _COMPARE = """
 import sys
 from enforcer.model import disk_facts
