@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Nodes find by its content that they share a disk, give it one name, and lease it. Copies stay private."""
 
+import asyncio
 import errno
 import itertools
 import os
@@ -10,6 +11,7 @@ import struct
 import pytest
 from lab_site import TTL_S, ask, away, check, end, leases, records, restart
 
+from enforcer.daemon.contents.own_disks import OwnDisks
 from enforcer.storage.all_devices import all_devices
 from tools.rig import labels
 from tools.simulation.conditions import Fault
@@ -565,5 +567,55 @@ def test_a_standby_that_gets_the_copy_of_a_silent_node_in_place_of_its_disk_is_r
             there = attach(two, snapshot)
             sleep(2 * SETTLE_S)
             assert mount(site, 1, there).error
+
+    check(story, nodes=3)
+
+
+def test_a_backup_host_mounts_a_snapshot_while_the_standby_is_off():
+    def story(site):
+        (one, two, backup), lun = site.nodes, Disk()
+        here, _ = attach(one, lun), attach(two, lun)
+        sleep(SETTLE_S)
+        assert mount(site, 0, here).began
+        two.power_off()
+        sleep(2 * TTL_S)
+        snapshot = attach(backup, Disk(8))
+        sleep(4 * SETTLE_S)
+        assert mount(site, 2, snapshot).began, refusal(site, 2, snapshot)["reason"]
+
+    check(story, nodes=3)
+
+
+def test_a_third_node_is_refused_a_leased_disk_that_its_holder_has_not_read_since_a_restart(monkeypatch):
+    read = OwnDisks.read
+
+    async def slowly(self, disk):
+        await asyncio.sleep(100 * ("node-0" in disk.lun))
+        return await read(self, disk)
+
+    def story(site):
+        (one, two, third), lun = site.nodes, Disk()
+        here, _ = attach(one, lun), attach(two, lun)
+        sleep(SETTLE_S)
+        assert mount(site, 0, here).began
+        two.power_off()
+        monkeypatch.setattr(OwnDisks, "read", slowly)
+        restart(site)
+        sleep(2 * TTL_S)
+        assert mount(site, 2, attach(third, lun)).error
+
+    check(story, nodes=3)
+
+
+def test_a_third_node_is_refused_the_disk_of_a_silent_holder():
+    def story(site):
+        (one, two, third), lun = site.nodes, Disk()
+        here, _ = attach(one, lun), attach(two, lun)
+        sleep(SETTLE_S)
+        assert mount(site, 0, here).began
+        two.power_off()
+        with away(one):
+            sleep(2 * TTL_S)
+            assert "node-0 may use vdb too" in refusal(site, 2, attach(third, lun))["reason"]
 
     check(story, nodes=3)

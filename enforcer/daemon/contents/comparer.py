@@ -24,7 +24,7 @@ from enforcer.model.findings import Finding, finding, some
 from enforcer.model.lease import TAKEN_OVER, NodeRecord
 from enforcer.model.resource import Device, DevNum
 from enforcer.storage.names import is_node_only
-from enforcer.workflow.contents.compared_disk import ComparedDisk, Peer, Record
+from enforcer.workflow.contents.compared_disk import ComparedDisk, Leased, Peer, Record
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.other_nodes import Compared
 from enforcer.workflow.leasing.store_state import StoreState
@@ -57,7 +57,7 @@ class Comparer:
         self._turn = asyncio.Lock()
         self._told: dict[str, tuple[tuple[str, ...], list[Content]]] = {}  # by node: its entries, and those read
         self._peers: list[Peer] = []
-        self._leased = frozenset[str]()
+        self._leased: Leased = ()
         self._guarded: dict[str, str] = {}  # the names under which an earlier round has guarded the disks
         self._looked_s: dict[str, float] = {}  # by name: when the last look with it began
         self._began_s = self._quick_until_s = -math.inf
@@ -169,11 +169,11 @@ class Comparer:
         for each in self._tracked.all.values() if new else ():
             is_late = not each.own.world_wide or not all(content.world_wide for content in new)
             each.is_due |= is_late and not (each.left_out or each.own.is_apart)  # that node may have formatted it
-        leased = frozenset[str]()
+        leased: Leased = ()
         is_named_alone = not {*self._devices.content_names.values()} <= {each.content.name for each in self._peers}
         if self._tracked.all and (is_named_alone or any(x.content.name and not x.live for x in self._peers)):
             leases = (each for each in await look.leases() if each.liveness not in TAKEN_OVER)
-            leased = frozenset(x.lease.resource.lun for x in leases if x.lease.holder.node != self._here)
+            leased = {(x.lease.holder.node, x.lease.resource.lun) for x in leases if x.lease.holder.node != self._here}
         self._leased = leased
         self._tell_disks()
 

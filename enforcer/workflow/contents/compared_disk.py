@@ -22,6 +22,8 @@ from enforcer.workflow.contents.readings import Outcome, Readings
 
 _MOST_WORDS = 8  # in a list of one entry; further nodes have their turn when these are done
 
+Leased = Collection[tuple[str, str]]  # the node and the LUN of each lease
+
 
 @dataclass(frozen=True, slots=True)
 class Record:
@@ -105,8 +107,8 @@ class ComparedDisk:
             copies=tuple(each for each in record.copies if each in silent)[:_MOST_WORDS],
         )
 
-    def hear(self, peers: Sequence[Peer], leased: Collection[str], *, is_used: bool) -> None:
-        """Take note of a look. ``peers``: all disks of other nodes. ``leased``: the names that they hold leases on."""
+    def hear(self, peers: Sequence[Peer], leased: Leased, *, is_used: bool) -> None:
+        """Take note of a look. ``peers``: all disks of other nodes. ``leased``: the leases that they hold."""
         self.peers = self._among(peers)
         runs = {x.content.run for x in self.peers}
         self._readings = {run: each for run, each in self._readings.items() if run in runs}
@@ -125,14 +127,14 @@ class ComparedDisk:
         self.in_the_way = () if self.is_private else [x for x in self._candidates() if self._bars(x, leased)]
         self.record = replace(self.record, contested=bool(self.in_the_way) and not self.record.name)
 
-    def settle(self, published: Content, members: Collection[str], leased: Collection[str]) -> None:
+    def settle(self, published: Content, members: Collection[str], leased: Leased) -> None:
         """Decide after :meth:`hear`, by a look that shows this node's entry. ``members``: the nodes of that look."""
         record = self.record
         if record.name:
             sharers = {*record.sharers, *(x.node for x in self._candidates() if self._has_name(x))}
             apart = {x.node for x in self.peers} - {x.node for x in self._candidates()}
             self.record = replace(record, sharers=tuple(sorted(sharers.intersection(members) - apart)))
-            if not self.record.sharers and record.name not in leased:
+            if not self.record.sharers and all(name != record.name for _, name in leased):
                 self._leave()
         elif published.claimed and published.uuids == record.uuids and not self.in_the_way:
             self.record = replace(record, claimed=True)
@@ -220,9 +222,12 @@ class ComparedDisk:
         asked = {x.content.question for x in peers if x.live and x.content.question}
         return tuple(sorted(sorted(asked, key=lambda each: (each not in self._shown.answers, each))[:_MOST_WORDS]))
 
-    def _bars(self, peer: Peer, leased: Collection[str]) -> bool:
+    def _bars(self, peer: Peer, leased: Leased) -> bool:
+        """A silent node bars by its own lease. It also stands in for a holder whose entry is missing."""
         name = peer.content.name
-        return peer.content.claimed or (name not in ("", self.record.name) and (peer.live or name in leased))
+        others = {x.node for x in self.peers if x.content.name == name} - {peer.node}
+        is_leased = any(lun == name and node not in others for node, lun in leased)
+        return peer.content.claimed or (name not in ("", self.record.name) and (peer.live or is_leased))
 
     def _forget(self, peers: Iterable[Peer]) -> None:
         for peer in [*peers]:
