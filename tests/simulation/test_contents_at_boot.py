@@ -5,7 +5,7 @@ import asyncio
 
 import pytest
 from lab_site import TTL_S, ask, away, check, end, restart
-from test_contents import SETTLE_S, Disk, attach, boot, mount
+from test_contents import RULE, SETTLE_S, Disk, attach, boot, mount, set_policy
 
 from enforcer.daemon._hold import notes
 from enforcer.daemon.claims.signs import Signs
@@ -345,5 +345,30 @@ def test_the_note_lets_the_line_of_a_disk_wait_that_a_silent_node_has_claimed(no
         with_line(one, lun)
         sleep(SETTLE_S)
         assert noted[-1] == "leased"
+
+    check(story)
+
+
+@pytest.mark.parametrize("remedy", ["rule", "twin", "retire"])
+def test_an_idle_copy_whose_twin_went_off_needs_the_store_at_boot_until(remedy):
+    def story(site):
+        (one, two), luns = site.nodes, [Disk(7), Disk(8)]
+        disks = [attach(node, lun) for node, lun in zip(site.nodes, luns, strict=True)]
+        sleep(SETTLE_S)
+        two.power_off()
+        sleep(2 * TTL_S)
+        end(mount(site, 0, disks[0]))
+        with away(one):
+            assert mount(site, 0, boot(one, luns[0])).error
+        if remedy == "rule":
+            set_policy(one, RULE)
+        elif remedy == "twin":
+            boot(two, luns[1])
+        else:
+            sleep(SETTLE_S)
+            ask(one, "node-retire", node=two.name)
+        sleep(2 * SETTLE_S)
+        with away(one):
+            assert mount(site, 0, boot(one, luns[0])).began
 
     check(story)
