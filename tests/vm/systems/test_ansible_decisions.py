@@ -20,6 +20,7 @@ import pytest
 import yaml
 
 from enforcer.cli import etcd_checks
+from enforcer.policy.generate import LEASE_DEFAULTS
 from enforcer.settings import Settings
 from tools.lab import ansible
 
@@ -229,6 +230,7 @@ def test_a_second_run_and_a_node_that_joins_protected_ones_begin_no_trial(site: 
 def test_a_new_node_enforces_an_own_policy_and_is_judged_by_it_first(site: Site) -> None:
     for node in NODES:
         site.leave_cluster(node)
+    site.put(".", "10-site.toml", LEASE_DEFAULTS)
     assert site.play(policy=["10-site.toml"]) and "audit" not in str(site.files())
     for node in NODES:
         first, *_ = re.findall(f"^{node} enforcer setup .*", (site.place / "calls").read_text(), re.MULTILINE)
@@ -372,7 +374,7 @@ def test_settings_that_are_written_but_not_in_force_are_reloaded(site: Site) -> 
 
 
 def test_an_empty_policy_and_an_interrupted_installation_are_named(site: Site) -> None:
-    site.put(".", "10-site.toml", "# [[rule]]\n")
+    site.put(".", "10-site.toml", '# [[rule]]\n# multi_attached = "lease"\n')
     site.put("node-2", "package", "mount-enforcer half-configured 1.0\n")
     assert not site.play(policy=["10-site.toml"]) and site.ran("enforcer") == []
     assert re.search('"msg": .*is empty.*has no rule.*dpkg --configure -a', site.output)

@@ -39,8 +39,11 @@
         say: A file of mount_enforcer_policy is empty. Fill it, or take it off the list.
       - found: >-
           {{ _mount_enforcer_given.policy | length > 0
-             and _mount_enforcer_site_policy.values() | select('search', _mount_enforcer_rule) | list | length == 0 }}
-        say: mount_enforcer_policy has no rule, so shared disks would be refused or unguarded. Give each a rule.
+             and _mount_enforcer_site_policy.values() | select('search', _mount_enforcer_rule) | list | length == 0
+             and _mount_enforcer_site_policy.values() | select('search', _mount_enforcer_lease) | list | length == 0 }}
+        say: >-
+          mount_enforcer_policy has no rule, so shared disks would be refused or unguarded.
+          Write multi_attached = "lease" into its [defaults], or give each a rule.
       - found: "{{ _mount_enforcer_dpkg.stdout | default('') is search('mount-enforcer (half-|unpacked)') }}"
         say: >-
           The installation of mount-enforcer was interrupted. If dpkg calls it half-installed, install it again by hand.

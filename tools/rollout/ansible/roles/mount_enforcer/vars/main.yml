@@ -8,9 +8,10 @@ _mount_enforcer_audit_file: /etc/enforcer/policy.d/00-ansible-audit.toml
 # It ends each policy file, so that the lines keep their numbers.
 _mount_enforcer_mark: "# The Ansible role mount_enforcer has written this file."
 _mount_enforcer_newline: "\n"
-# Patterns for a line of TOML that is no comment, and for one that begins a rule.
+# Patterns for a line of TOML that is no comment, for one that begins a rule, and for the default that leases.
 _mount_enforcer_content: '(?m)^\s*[^#\s]'
 _mount_enforcer_rule: '(?m)^[^#\w\n]*rule\W*(\]\]|=\s*\[\s*[^\]\s])'
+_mount_enforcer_lease: '(?m)^[^#\n]*multi_attached\W+lease'
 
 _mount_enforcer_switches: [purge, unsigned, enforce, add_luns, fstab, hold]
 _mount_enforcer_yes: ["true", "yes", "on", "1", "y", "t"]
