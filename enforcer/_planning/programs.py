@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells which programs run on this node, and which disks they write. Only root sees all of them."""
+"""Tells which programs run on this node, and which disks they write. Only root sees all of them.
+
+A container's programs do not count, because anybody can give one the name of a cluster's daemon.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,8 @@ def running(root: Path) -> frozenset[str]:
     from enforcer.uses.managers import programs
 
     pids = (int(each.name) for each in (root / "proc").glob("[0-9]*") if each.name.isdecimal())
-    return frozenset(name.decode(errors="replace") for name in programs(root / "proc", pids))
+    own = (pid for pid in pids if not _is_in_container(root, pid))
+    return frozenset(name.decode(errors="replace") for name in programs(root / "proc", own))
 
 
 def written_by(root: Path, names: Collection[str]) -> dict[DevNum, str]:
@@ -22,4 +26,12 @@ def written_by(root: Path, names: Collection[str]) -> dict[DevNum, str]:
     from enforcer.storage import usage
 
     found = usage.scan(root) if names else {}
-    return {dev: each.comm for dev, used in found.items() for each in used.writers if each.comm in names}
+    writers = ((dev, each) for dev, used in found.items() for each in used.writers if each.comm in names)
+    return {dev: each.comm for dev, each in writers if not _is_in_container(root, each.pid)}
+
+
+def _is_in_container(root: Path, pid: int) -> bool:
+    try:
+        return (root / f"proc/{pid}/ns/pid").readlink() != (root / "proc/1/ns/pid").readlink()
+    except OSError:
+        return False

@@ -26,6 +26,7 @@ from enforcer.model.resource import Mode, ResourceId
 from enforcer.policy import generate
 from enforcer.policy.engine import Facts, guards
 from enforcer.settings import ViewKind
+from enforcer.storage import usage
 from tools.rig import labels
 from tools.rig.machine import lv_uuid
 
@@ -148,6 +149,16 @@ def test_a_disk_that_its_own_daemon_has_open_is_exempt(node, monkeypatch, progra
     assert "has a header of sanlock" in node.stop()
     monkeypatch.setattr(programs, "written_by", lambda _, names: dict.fromkeys([node.number("sdd")], *names))
     assert node.exempt() == {"sdd", "sdd1"}
+
+
+def test_the_programs_of_a_container_do_not_count(node, monkeypatch):
+    for pid, name, namespace in ((1, "systemd", 1), (7, "sanlock", 1), (8, "sanlock", 2), (9, "pacemakerd", 2)):
+        node.process(pid, name, 1)
+        (node.root / f"proc/{pid}/ns/pid").symlink_to(f"pid:[{namespace}]")
+    writers = {"sdc": usage.Writer(7, "sanlock"), "sdd": usage.Writer(8, "sanlock")}
+    monkeypatch.setattr(usage, "scan", lambda _: {node.number(x): usage.Usage(writers=[writers[x]]) for x in writers})
+    assert programs.running(node.root) == {"systemd", "sanlock"}
+    assert node.exempt() == {"sdc", "sdc1"}
 
 
 @pytest.mark.parametrize("is_active", [True, False])
