@@ -222,6 +222,13 @@ def test_a_new_node_enforces_unless_the_variable_is_false(site: Site, enforce: o
     assert site.ran(f"enforcer setup .*--cluster=san-1 --exempt=wwn-0x5a{options}(?: --new)?$") == [*NODES]
 
 
+def test_new_nodes_join_one_at_a_time(site: Site) -> None:
+    for node in NODES:
+        site.leave_cluster(node)
+        site.put(node, "answer setup --json", "mkdir ../joining && sleep 2 && rmdir ../joining || exit")
+    assert site.play(founder="")
+
+
 def test_a_second_run_and_a_node_that_joins_protected_ones_begin_no_trial(site: Site) -> None:
     site.leave_cluster("node-2")
     assert site.play(enforce=False) and site.ran(".*(?:--audit|promote)") == []

@@ -6,6 +6,8 @@
     expand_argument_vars: "{{ false if ansible_version.full is version('2.16', '>=') else omit }}"
   vars:
     _mount_enforcer_moved: {}
+  # A new node finds a double use only if the other user has joined before.
+  throttle: "{{ 1 if _mount_enforcer_is_first and not ansible_check_mode else 0 }}"
   register: _mount_enforcer_setup
   check_mode: false
   changed_when: _mount_enforcer_setup.rc == 0 and (_mount_enforcer_setup.stdout | from_json).changed
