@@ -72,8 +72,10 @@ def plan(options: Namespace, root: Path, chosen: Settings, others: OtherNodes, *
     proven = [each for each in search.found if each.proof]
     new: NewFile | None = None
     notes: list[str] = []
-    if not is_first or installed.is_complete((x.device for x in search.found if not x.proof), node.devices):
+    if not is_first:
         pass
+    elif installed.is_complete((x.device for x in search.found if not x.proof), node.devices):
+        new = installed.lenient() if options.audit and not installed.has_line(_OF_THE_ROLE) else None
     elif installed.has_line(_OF_THE_ROLE):  # its next play would reject one more file
         said = "mount_enforcer_policy has no rule for the shared disks, so they would be refused"
         raise _refusal([Stop(said, 'write multi_attached = "lease" into its [defaults]')])

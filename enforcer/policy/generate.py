@@ -19,7 +19,7 @@ unknown        = "permit"          # devices whose LUN cannot be identified
 """
 LEASE_KEY = 'multi_attached = "lease"           # a disk without a rule needs a lease, unless it is proven private'
 LEASE_DEFAULTS = f"[defaults]\n{LEASE_KEY}\n"
-_HEAD = f"""\
+TRIAL_HEAD = f"""\
 # A first policy, by "enforcer policy generate". It refuses nothing.
 # After some days, on each node: "enforcer policy promote --all".
 
@@ -47,7 +47,7 @@ def text(
     ``left_out``: a sentence for each thing that got no rule. ``doubts``: general warnings. ``taken``: ids in use.
     """
     rules = _rules(groups, set(taken))
-    lines = [_HEAD, *rules]
+    lines = [TRIAL_HEAD, *rules]
     if not rules:
         lines.append("# No disk was found that could be shared. Attach the shared disks, and generate this file again.")
     lines += _comments(f"WARNING: {each}" for each in dict.fromkeys(doubts))

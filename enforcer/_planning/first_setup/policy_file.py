@@ -53,8 +53,7 @@ class Installed:
 
     def is_complete(self, asked_about: Iterable[Device], devices: Iterable[Device]) -> bool:
         """Tell whether the site has a policy of its own, and not only rules for disks that set-up asks about."""
-        tables = (parse_bytes(self._contents[file], file).data.get("defaults") for file in self.own_files)
-        if any(isinstance(table, dict) and table.keys() & {"multi_attached", "mode"} for table in tables):
+        if self._states("multi_attached", "mode"):
             return True
         asked = list(asked_about)
         luns = {resource.lun for device in asked for resource in device.resources}
@@ -65,6 +64,10 @@ class Installed:
             or any(match_device(rule, device) is Answer.YES for device in others)
             for rule in guarding
         )
+
+    def _states(self, *keys: str) -> bool:
+        tables = (parse_bytes(self._contents[file], file).data.get("defaults") for file in self.own_files)
+        return any(isinstance(table, dict) and table.keys() & keys for table in tables)
 
     def has_line(self, line: str) -> bool:
         return any(line.encode() in self._contents[file].splitlines() for file in self.own_files)
@@ -83,6 +86,12 @@ class Installed:
         text = generate.text(groups, survey.left_out, survey.doubts, (rule.id for rule in self.policy.rules))
         none = [] if groups else ["no disk was found that could be shared, so the policy has no rule"]
         return self._with(text, (), [*survey.warnings, *none])
+
+    def lenient(self) -> NewFile | None:
+        """Add only the defaults of a trial, unless the site has chosen its own."""
+        if self._states("multi_attached", "unknown", "mode"):
+            return None
+        return self._with(generate.TRIAL_HEAD, ('[defaults] multi_attached = "audit"',), ())
 
     def _with(self, text: str, lines: tuple[str, ...], warnings: Sequence[str]) -> NewFile:
         paths = [self._home / name for name in _NAMES]

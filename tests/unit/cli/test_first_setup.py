@@ -25,6 +25,7 @@ from enforcer.model.node_state import Guard, LunGuard, NodeState
 from enforcer.model.resource import Mode, ResourceId
 from enforcer.policy import generate
 from enforcer.policy.engine import Facts, guards
+from enforcer.policy.generated import PolicyFile
 from enforcer.settings import ViewKind
 from enforcer.storage import usage
 from tools.rig import labels
@@ -208,6 +209,19 @@ def test_it_does_not_say_that_it_enforces_while_a_rule_only_records(node):
     policy = node.plan().policy
     assert "only records on the disks of san" in protection.last_lines(policy, node.settings)[0]
     assert not protection.as_json(policy, node.settings)["enforces"]
+
+
+def test_a_trial_adds_only_its_defaults_to_rules_that_only_record(node):
+    node.policy(rule("san", "enforce", C))
+    with pytest.raises(EnforcerError, match="has a policy that enforces"):
+        node.plan("--audit")
+    node.policy(rule("san", "audit", C))
+    plan = node.plan("--audit")
+    assert ([each.id for each in plan.policy.rules], plan.policy.defaults.multi_attached) == (["san"], "audit")
+    (file,) = plan.files
+    assert PolicyFile(file.path.name, file.content).has_defaults, "promote --all ends them"
+    file.path.write_bytes(file.content)
+    assert node.plan("--audit").files == node.plan("--audit", is_first=False).files == []
 
 
 def test_a_kept_policy_may_not_guard_the_disk_of_sbd(node):
