@@ -11,7 +11,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from enforcer.chart import configuration, places, system_files, values
@@ -58,6 +58,7 @@ class Host:
     has_newer_tables: Callable[[Path], bool] = package.has_newer_tables
     restart: Callable[[], bool] = package.restart_all
     end_enforcement: Callable[[], None] = package.remove
+    joins_trial: Callable[[Path | None], bool] = kubernetes.joins_trial
 
     def run(self, *command: str) -> None:
         """Raises EnforcerError if the command fails."""
@@ -87,6 +88,12 @@ def install(host: Host, tree: str, wanted: Values) -> None:
         except kubernetes.MountedReadOnly:
             root.at(REFUSED).touch()
             raise
+        except EnforcerError:
+            is_open = planned.rule is None and not planned.begins_trial  # the mode of the first rule
+            if not (is_open and host.joins_trial(Path(wanted.kubeconfig) if wanted.kubeconfig else None)):
+                raise
+            install(host, tree, replace(wanted, audit=True))
+            return
 
     if planned.lacks_rule:
         root.at(NO_RULE).touch()

@@ -102,22 +102,17 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
     """Returns the exit code. Raises EnforcerError, OSError."""
     _check_options(options)
     node = node or _this_node()
-    process = kubelet.running(node.root)
-    file = options.kubeconfig or process.kubeconfig or kubelet.usual_kubeconfig(node.root)
-    access = _read_kubeconfig(file, process.environment)
-    if not access.node:  # it need not be the host's name
-        with _on_trial(access) as store:
-            access = replace(access, node=kubeconfig.node_of(f"the credential of {file}", *node.ask_identity(store)))
+    unit, file, access = _find_access(node, options.kubeconfig)
     audit = options.audit
-    chosen, policy, planned = files.plan(node.root, access, process.unit, audit=audit)
+    chosen, policy, planned = files.plan(node.root, access, unit, audit=audit)
     notes: list[str] = []
     is_first = not planned[-1].path.exists()
     with _on_trial(access, chosen.store) as store:
         node.ask_server(store, access.node)
         others = OtherNodes(access.node, node.ask_nodes(store) if is_first and not audit else (), ())
-    if others.only_record(parse.parse(files.first_rule(audit=True)).digest):
+    if _only_record(others):
         audit = True
-        chosen, policy, planned = files.plan(node.root, access, process.unit, audit=audit)
+        chosen, policy, planned = files.plan(node.root, access, unit, audit=audit)
         notes.append(f"the live nodes only record ({some(others.live)}), so this one does too")
     notes += _check_rule(node.root, chosen, policy, planned[-1].path, audit=audit)
     if is_first:
@@ -166,6 +161,32 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
         output.line(f"{access.node} has joined. Its leases show in: kubectl get diskleases")
         output.line(_TAKEOVER)
     return Exit.OK
+
+
+def joins_trial(given: Path | None, node: Node | None = None) -> bool:
+    """Tell whether a first set-up with this kubeconfig would find that the live nodes only record. False if unknown."""
+    node = node or Node(Path("/"), None)
+    with contextlib.suppress(EnforcerError, OSError):
+        unit, _, access = _find_access(node, given)
+        chosen, _, _ = files.plan(node.root, access, unit, audit=True)
+        with _on_trial(access, chosen.store) as store:
+            return _only_record(OtherNodes(access.node, node.ask_nodes(store), ()))
+    return False
+
+
+def _only_record(others: OtherNodes) -> bool:
+    return others.only_record(parse.parse(files.first_rule(audit=True)).digest)
+
+
+def _find_access(node: Node, given: Path | None) -> tuple[str, Path, kubeconfig.Access]:
+    """Return the kubelet's unit, its kubeconfig, and what that says."""
+    process = kubelet.running(node.root)
+    file = given or process.kubeconfig or kubelet.usual_kubeconfig(node.root)
+    access = _read_kubeconfig(file, process.environment)
+    if not access.node:  # it need not be the host's name
+        with _on_trial(access) as store:
+            access = replace(access, node=kubeconfig.node_of(f"the credential of {file}", *node.ask_identity(store)))
+    return process.unit, file, access
 
 
 @contextlib.contextmanager

@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -55,7 +56,7 @@ class Node:
         self.findings: list[dict[str, object]] = []
         self.kill_at = ""
         self.failing = ""
-        self.leases = self.newer_tables = False
+        self.leases = self.newer_tables = self.others_record = False
         self.obstacle = self.verifier = ""
         self.apart: dict[str, set[bytes]] = {}
 
@@ -100,6 +101,7 @@ class Node:
             return self.apart.get(path, set())
 
         host = installer.Host(self.root, self._run, mounted, lambda _: self.newer_tables, restart, end_enforcement)
+        host = replace(host, joins_trial=lambda _: self.others_record)
         wanted = values.parse(self.text(installer.VALUES), "n1")
         try:
             installer.remove(host) if wanted.remove else installer.install(host, name, wanted)
@@ -234,6 +236,15 @@ def test_a_policy_that_would_refuse_a_disk_of_the_node_itself_at_boot_is_not_tak
     assert node.visit(policy=AUDITING)[0] is Next.REST
     assert "sdc1 holds /var/lib/etcd" in node.visit(policy=policy)[2]
     assert node.text(RULE) == AUDITING
+
+
+def test_a_filesystem_of_the_node_does_not_keep_it_from_joining_a_trial(node: Node) -> None:
+    node.machine.mountinfo(ETCD)
+    assert "sdc1 holds /var/lib/etcd" in node.visit()[2]
+    node.others_record = True
+    assert "sdc1 holds /var/lib/etcd" in node.visit(policy=ENFORCING)[2]
+    for _ in range(2):
+        assert (node.visit()[1], node.text(RULE)) == ("Installed", AUDITING)
 
 
 def test_a_filesystem_that_waits_for_the_gate_keeps_no_policy_out(node: Node) -> None:

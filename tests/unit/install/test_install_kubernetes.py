@@ -315,6 +315,9 @@ def test_a_node_joins_a_trial_only_if_all_live_nodes_are_in_it(node: JoinedNode,
     digests = (parse.parse(files.first_rule(audit=each == "a")).digest for each in peers)
     records = [NodeRecord(Holder(f"n{at}", "boot", ""), digest, (), True) for at, digest in enumerate(digests)]
     node.more["ask_nodes"] = lambda _: records
+    before = node.files()
+    assert kubernetes.joins_trial(None, kubernetes.Node(node.root, **node.more)) == (mode == "audit")
+    assert node.files() == before
     assert ("the live nodes only record" in node.set_up()) == (mode == "audit")
     assert [rule.mode for rule in parse.load([node.rules]).rules] == [mode]
 
