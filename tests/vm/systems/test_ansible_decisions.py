@@ -27,6 +27,7 @@ from tools.lab import ansible
 NODES = ("node-1", "node-2")
 PASSWORD = "Tr0ub4dor"
 RULE = '[[rule]]\nid = "san"\n'
+MARK = "# The Ansible role mount_enforcer has written this file.\n"
 NEWER = "mount-enforcer_2.0_all.deb"
 SCRIPTS = {
     "enforcer": f"""test -e "answer $1 $2" && . "./answer $1 $2"
@@ -252,6 +253,14 @@ def test_an_own_policy_only_records_until_the_variable_enforces(site: Site) -> N
         assert sum('mode = "audit"' in text for text in site.files().values()) == 2
     assert site.play(policy=["10-site.toml"], enforce=True, **LOGIN)
     assert sum('mode = "audit"' in text for text in site.files().values()) == 0
+
+
+@pytest.mark.parametrize("mark", ["", MARK], ids=["set-up", "role"])
+def test_rules_that_only_record_are_a_trial_unless_the_role_has_written_them(site: Site, mark: str) -> None:
+    site.tell("node-1", guarded={"enforce": 0, "audit": 1})
+    site.put("node-1", "etc/enforcer/policy.d/10-site.toml", f"{RULE}\n{mark}")
+    assert site.play("--limit=node-1", policy=["10-site.toml"])
+    assert ("00-ansible-audit" in str(site.files())) == (not mark)
 
 
 @pytest.mark.parametrize(("trouble", "reloads"), [("objects", 0), ("reload-fails", 4)])

@@ -1,13 +1,6 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 ---
 # A file that somebody else has written may hold an exception that the node needs. It is neither deleted nor ignored.
-- name: Find the policy files that the role has written
-  ansible.builtin.find:
-    paths: "{{ _mount_enforcer_policy_dir }}"
-    contains: "{{ _mount_enforcer_mark | regex_escape }}"
-  register: _mount_enforcer_marked
-  when: _mount_enforcer_surplus | reject('eq', _mount_enforcer_audit_file) | list | length > 0
-
 - name: Require that the node has no policy of its own
   ansible.builtin.fail:
     msg: >-
