@@ -245,6 +245,16 @@ def test_a_new_node_enforces_an_own_policy_and_is_judged_by_it_first(site: Site)
         assert re.search(r"policy.d --dir=\S+/10-site.toml --dry-run", first)
 
 
+def test_a_new_node_whose_policy_was_held_back_fails_the_play_with_two_writers(site: Site) -> None:
+    site.leave_cluster("node-2")
+    site.put("node-2", "later.json", json.dumps(STATUS | {"findings": fault("two-writers")}))
+    site.answer("node-2", "dry", enforces=True)
+    site.put(
+        "node-2", "answer setup --json", 'case "$*" in *dry-run) . "./answer dry";; esac; mv later.json status.json'
+    )
+    assert not site.play("--limit=node-2", policy=["10-site.toml"]) and "node-2 has two-writers" in site.output
+
+
 def test_an_own_policy_only_records_until_the_variable_enforces(site: Site) -> None:
     for node in NODES:
         site.leave_cluster(node)

@@ -68,6 +68,12 @@
     _mount_enforcer_moved: >-
       {{ dict(_mount_enforcer_differing
               | zip(_mount_enforcer_differing | map('regex_replace', '^', _mount_enforcer_stage.path))) }}
+  register: _mount_enforcer_tried
   check_mode: false
   changed_when: false
   when: not _mount_enforcer_is_member or _mount_enforcer_differing | difference(_mount_enforcer_policy_texts | list) | length > 0
+
+- name: Note what the set-up of a new node says of its final policy
+  ansible.builtin.set_fact:
+    _mount_enforcer_foreseen: "{{ _mount_enforcer_tried.stdout | from_json }}"
+  when: _mount_enforcer_final_policy | length > 0

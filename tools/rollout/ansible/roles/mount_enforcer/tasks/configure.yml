@@ -10,6 +10,7 @@
       {{ _mount_enforcer_site_policy | combine({_mount_enforcer_audit_file: _mount_enforcer_audit_text}
          if _mount_enforcer_given.policy and not _mount_enforcer_given.enforce and _mount_enforcer_stays_on_trial else {}) }}
     _mount_enforcer_set_up_enforces: false
+    _mount_enforcer_foreseen: {}
 
 # The next boot is judged by the node's settings. Here only setup writes etcd into them, so the node records until then.
 - name: Hold back the policy of a new node

@@ -8,7 +8,8 @@
       is_early: "{{ _mount_enforcer_is_early }}"
       # The trial is there to find faults, so they do not stop it.
       must_enforce: >-
-        {{ (_mount_enforcer_given.enforce or (_mount_enforcer_set_up_enforces and not _mount_enforcer_is_member)) and not ansible_check_mode }}
+        {{ (_mount_enforcer_given.enforce or (_mount_enforcer_set_up_enforces and not _mount_enforcer_is_member)
+            or (_mount_enforcer_foreseen.enforces | default(false) and _mount_enforcer_policy_enforces)) and not ansible_check_mode }}
 
 - name: Note whether this is the last batch
   ansible.builtin.set_fact:
