@@ -128,6 +128,7 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
     if options.json:
         changed = plan.changes or bool(rebuilt)
         ending = protection.as_json(plan.protected.policy, plan.chosen)
+        ending["others_record"] = plan.protected.others_record
         output.json({"schema": 1, "changed": changed, "dry_run": options.dry_run, "done": report.done, **ending})
     else:
         output.line(for_terminal(_outcome(plan, rebuilt, dry_run=options.dry_run), 1024))

@@ -33,7 +33,10 @@ _UNPROTECTED = "nothing was changed, and this node is unprotected"
 
 @dataclass(frozen=True, slots=True)
 class Protection:
-    """``policy`` is the one in force afterwards. ``idle``: stacks that must be stopped first, and can be."""
+    """``policy`` is the one in force afterwards. ``idle``: stacks that must be stopped first, and can be.
+
+    ``others_record``: this is a first set-up, and the live nodes only record, by another policy.
+    """
 
     node: ThisNode
     policy: Policy
@@ -41,6 +44,7 @@ class Protection:
     kept: Sequence[Path]
     notes: Sequence[str]
     idle: Sequence[Stop]
+    others_record: bool
 
     @property
     def commands(self) -> list[Command]:
@@ -94,7 +98,8 @@ def plan(options: Namespace, root: Path, chosen: Settings, others: OtherNodes, *
         raise _refusal(lasting)
     files = [Planned(new.path, new.content, lines=new.lines)] if new else []
     kept = [Path(file) for file in installed.own_files]
-    return Protection(node, policy, files, kept, [*notes, *(new.warnings if new else ())], stops)
+    others_record = is_first and others.only_record() and not others.have_policy(policy.digest)
+    return Protection(node, policy, files, kept, [*notes, *(new.warnings if new else ())], stops, others_record)
 
 
 def _check_options(options: Namespace, policy: Policy, typed: Sequence[written_by_all.WrittenByAll]) -> None:

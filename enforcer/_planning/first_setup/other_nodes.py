@@ -35,6 +35,9 @@ class OtherNodes:
         """Tell whether all live nodes are on trial. Without a disk, only the digest of its policy tells that of one."""
         return bool(self.live) and all(self._records_only(name, trial_digest) for name in self.live)
 
+    def have_policy(self, digest: str) -> bool:
+        return any(self._records[name].policy_digest == digest for name in self.live)
+
     def _records_only(self, name: str, trial_digest: str) -> bool:
         told = self._told[name]
         state = node_state.read(told.state, told.luns | told.former)

@@ -227,6 +227,10 @@ def test_a_node_joins_a_trial_and_says_so_and_a_second_run_does_not_end_it(host,
     join = ("--etcd", server.url, "--cluster", "san-1")
     assert "It only records" in one.set_up(*join, "--new", "--audit")
     until(lambda: "1a" in str(server.records("/enforcer/san-1/seen/")), "its guards are not published")
+    (own := two.place / "10-own.toml").write_text('[defaults]\nmulti_attached = "lease"\n')
+    for policy, differs in ((own, True), (one.policy, False)):
+        dirs = ("--dir", two.place / "shipped", "--dir", policy)
+        assert json.loads(two.set_up(*join, *dirs, "--dry-run", "--json"))["others_record"] == differs
     assert "the live nodes only record (node-1)" in two.set_up(*join)
     for node in (one, two):
         assert not node.changes(*join)

@@ -117,6 +117,15 @@ def test_it_joins_a_trial_only_if_all_live_nodes_record(node, peers, default):
     assert node.plan().policy.defaults.multi_attached == default
 
 
+def test_it_tells_of_a_trial_that_a_kept_policy_would_not_join(node):
+    node.policy(rule("san", "audit", C))
+    assert not node.plan().others_record
+    node.peers = [peer(guard=Guard.AUDIT)]
+    assert node.plan().others_record and not node.plan(is_first=False).others_record
+    node.peers = [replace(node.peers[0], policy_digest=node.plan().policy.digest)]
+    assert not node.plan().others_record
+
+
 @pytest.mark.parametrize("text", [rule("mine", "enforce", C), generate.LENIENT_DEFAULTS, generate.LEASE_DEFAULTS])
 def test_a_policy_of_the_site_is_kept(node, text):
     node.policy(text)

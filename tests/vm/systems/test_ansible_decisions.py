@@ -14,6 +14,7 @@ import shutil
 import sys
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -253,6 +254,18 @@ def test_a_new_node_whose_policy_was_held_back_fails_the_play_with_two_writers(s
         "node-2", "answer setup --json", 'case "$*" in *dry-run) . "./answer dry";; esac; mv later.json status.json'
     )
     assert not site.play("--limit=node-2", policy=["10-site.toml"]) and "node-2 has two-writers" in site.output
+
+
+@pytest.mark.parametrize("variables", [{}, LOGIN], ids=["held-back", "settings"])
+def test_a_new_node_with_an_own_policy_joins_the_trial_of_nodes_outside_the_play(
+    site: Site, variables: dict[str, Any]
+) -> None:
+    site.leave_cluster("node-2")
+    site.tell("node-2", store={"kind": "sqlite"}, guarded={}, findings=fault("policy-audit"))
+    site.answer("node-2", "dry", enforces=True, others_record=True)
+    site.put("node-2", "answer setup --json", 'case "$*" in *dry-run) . "./answer dry";; esac')
+    assert site.play("--limit=node-2", policy=["10-site.toml"], **variables)
+    assert "00-ansible-audit" in str(site.files()) and "so this one does too" in site.output
 
 
 def test_an_own_policy_only_records_until_the_variable_enforces(site: Site) -> None:

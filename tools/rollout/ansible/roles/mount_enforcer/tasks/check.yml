@@ -77,3 +77,15 @@
   ansible.builtin.set_fact:
     _mount_enforcer_foreseen: "{{ _mount_enforcer_tried.stdout | from_json }}"
   when: _mount_enforcer_final_policy | length > 0
+
+- name: Join the trial of the live nodes
+  when: _mount_enforcer_joins_trial
+  block:
+    - name: Add the mode audit
+      ansible.builtin.set_fact:
+        _mount_enforcer_policy_texts: "{{ _mount_enforcer_site_policy | combine({_mount_enforcer_audit_file: _mount_enforcer_audit_text}) }}"
+        _mount_enforcer_differing: "{{ _mount_enforcer_differing | union([_mount_enforcer_audit_file]) }}"
+
+    - name: Report the trial
+      ansible.builtin.debug:
+        msg: The live nodes only record, so this one does too, until mount_enforcer_enforce is true.

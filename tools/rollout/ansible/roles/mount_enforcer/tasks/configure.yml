@@ -37,7 +37,7 @@
   when: not (_mount_enforcer_founds and inventory_hostname == _mount_enforcer_given.founder)
 
 - name: Enforce the policy that was held back
-  when: _mount_enforcer_held_back is not skipped
+  when: _mount_enforcer_held_back is not skipped and not _mount_enforcer_joins_trial
   block:
     - name: Leave out the mode audit
       ansible.builtin.set_fact:

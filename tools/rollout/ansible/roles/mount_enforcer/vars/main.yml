@@ -113,6 +113,8 @@ _mount_enforcer_stays_on_trial: >-
      or (_mount_enforcer_may_record and ansible_play_batch | map('extract', hostvars, '_mount_enforcer_enforces') is not any
          and (_mount_enforcer_given.trial
               or ansible_play_hosts_all | map('extract', hostvars) | selectattr('_mount_enforcer_records', 'true') | list | length > 0)) }}
+# Only set-up sees the nodes outside the batch.
+_mount_enforcer_joins_trial: "{{ _mount_enforcer_foreseen.others_record | default(false) and not _mount_enforcer_given.enforce }}"
 
 # The findings that make a node unhealthy. Those about other nodes, or about the mode audit, do not.
 _mount_enforcer_faults:
