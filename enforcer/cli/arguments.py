@@ -314,6 +314,7 @@ def _setup(parser: Parser) -> None:
     etcd.add_argument("--server-name", metavar="NAME", help="the name in the members' certificates, if not their hosts")
     etcd.add_argument("--username", metavar="USER", help="the etcd user, if etcd requires a login")
     etcd.add_argument("--password-file", type=path, metavar="FILE", help="a private file with that user's password")
+    etcd.add_argument("--config", type=path, metavar="FILE", help="with --dry-run: judge by these settings")
     etcd.add_argument("--dry-run", action="store_true", help="only show what would change; also with --fstab, --hold")
 
 

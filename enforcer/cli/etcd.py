@@ -24,7 +24,7 @@ from enforcer.cli import _hold, confirm_cluster, etcd_checks, protection, starti
 from enforcer.cli.output import Output
 from enforcer.cli.verbs import selftest
 from enforcer.health import answers
-from enforcer.install import etcd_files, units
+from enforcer.install import etcd_files, layout, units
 from enforcer.install.kubernetes import files
 from enforcer.install.kubernetes.files import Planned
 from enforcer.install.pair.services import START_OURS, Command, Runner, Services, run_command
@@ -141,6 +141,8 @@ def _check_options(options: Namespace) -> None:
     for name in _OF_OTHERS:
         if getattr(options, name) not in (None, False):
             raise UsageError(f"--etcd cannot be used with --{name.replace('_', '-')}", hint="leave that out")
+    if options.config and not os.path.isfile(options.config):  # noqa: PTH113, is_file() raises for a long name
+        raise UsageError(f"--config names no file: {options.config}", hint="give the path of a file on this node")
     if not options.cluster:
         raise UsageError("--etcd needs --cluster", hint="add --cluster NAME, with the same name on all nodes")
     if ":" in (options.username or "") or "@" in "".join(options.etcd):  # as etcdctl and curl take them
@@ -185,11 +187,14 @@ def _lasting_file(key: str, typed: Path, root: Path) -> str:
 def _plan(options: Namespace, node: Node, client: Client) -> _Plan:
     """Check all, the quick things first. Raises EnforcerError, OSError."""
     keys = _store_keys(options, node.root)
-    wanted = etcd_files.plan_settings(node.root, keys, {})
+    wanted = etcd_files.plan_settings(node.root / layout.SETTINGS.lstrip("/"), keys, {})
+    stated = wanted.stated  # by the node's own file, also with --config
+    if options.config:
+        wanted = etcd_files.plan_settings(options.config, keys, {})
     has_joined = Path(wanted.chosen.paths.state_dir, ETCD_FILE).exists()
-    is_first = not has_joined or wanted.stated.get("kind") != StoreKind.ETCD
+    is_first = not has_joined or stated.get("kind") != StoreKind.ETCD
     if is_first and (more := protection.settings_beside_pacemaker(node.root, wanted.file.path, has_session=True)):
-        wanted = etcd_files.plan_settings(node.root, keys, more)
+        wanted = etcd_files.plan_settings(wanted.file.path, keys, more)
     chosen = wanted.chosen
     starting.check_units(node.runner)
     found = etcd_checks.store(chosen)
@@ -198,7 +203,7 @@ def _plan(options: Namespace, node: Node, client: Client) -> _Plan:
         etcd_checks.name_is_free(chosen, found.members, node.root)
     elif not options.new:
         raise etcd_checks.no_such_cluster(chosen, found)
-    if wanted.stated.get("cluster") != chosen.store.cluster:
+    if stated.get("cluster") != chosen.store.cluster:
         etcd_checks.luns_are_free(chosen, found, this_node.devices(node.root, chosen))
     status = starting.status(client)
     moves = confirm_cluster.is_needed(chosen, client)
@@ -216,7 +221,7 @@ def _plan(options: Namespace, node: Node, client: Client) -> _Plan:
     else:
         new.append(wanted.file)
     notes += etcd_checks.next_boot(policy, devices, node.root)
-    is_first_tls = bool(chosen.store.ca) and not wanted.stated.get("ca")  # a running keeper then lacks OpenSSL
+    is_first_tls = bool(chosen.store.ca) and not stated.get("ca")  # a running keeper then lacks OpenSSL
     commands = _commands(node.runner, status, changed=bool(new), restarts=moves or is_first_tls)
     if START_OURS[0] in commands:
         _check_restart(chosen, status, node)

@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from enforcer import settings
-from enforcer.install import layout
 from enforcer.install.kubernetes.files import Planned
 from enforcer.install.pair import settings_file
 from enforcer.model.errors import BadConfiguration
@@ -26,12 +25,11 @@ class NewSettings:
     stated: Mapping[str, object]
 
 
-def plan_settings(root: Path, wanted: Mapping[str, object], more: settings_file.Values) -> NewSettings:
+def plan_settings(file: Path, wanted: Mapping[str, object], more: settings_file.Values) -> NewSettings:
     """Put these keys into [store], and add ``more``. They replace the way to etcd, but never another store or cluster.
 
     The old file need not be in order, because these keys may be all that it lacks. Raises EnforcerError, OSError.
     """
-    file = root / layout.SETTINGS.lstrip("/")
     problems: list[Problem] = []
     old = read_bytes(str(file), problems) if os.path.lexists(file) else settings.listing().encode()
     document = parse_bytes(old or b"", str(file))

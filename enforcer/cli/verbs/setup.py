@@ -37,6 +37,8 @@ def run(options: Namespace, output: Output) -> int:
     """Returns the exit code. Raises EnforcerError."""
     if options.exempt and not options.etcd and (options.pair is None or options.kubernetes):
         raise UsageError("--exempt needs --etcd or --pair", hint='or write a rule with mode = "off" (docs/disks.md)')
+    if options.config and not (options.etcd and options.dry_run):
+        raise UsageError("--config needs --etcd with --dry-run", hint="add that, or leave it out")
     if options.hold or options.no_hold:
         from enforcer.cli import _hold
 

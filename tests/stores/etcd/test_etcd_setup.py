@@ -237,6 +237,20 @@ def test_a_node_joins_a_trial_and_says_so_and_a_second_run_does_not_end_it(host,
         assert [rule.mode for rule in parse.load([node.policy]).rules] == ["audit"]
 
 
+def test_a_dry_run_judges_by_other_settings_and_still_keeps_the_cluster(host, server: Members) -> None:
+    node = host()
+    (ha := node.root / "etc/pve/ha").mkdir(parents=True)
+    (ha / "resources.cfg").write_text("vm: 100\n")
+    (new := node.place / "new.toml").write_text(f'{node.file.read_text()}[lost]\nreservation = ["{LUN}"]\n')
+    words = ("--etcd", server.url, "--cluster", "san-1", "--new", "--dry-run")
+    assert "the HA of Proxmox VE" in node.refusal(*words)
+    assert "would create" in node.set_up(*words, "--config", new)
+    assert "--config names no file" in node.refusal(*words, "--config", ha)
+    assert "needs --etcd with --dry-run" in enforcer("setup", *words[:-1], "--config", new).err
+    node.file.write_text('[store]\ncluster = "san-2"\n')
+    assert "has chosen the cluster" in node.refusal(*words, "--config", new)
+
+
 def test_a_node_that_has_mounted_the_disk_of_another_does_not_join(host, server: Members) -> None:
     join = ("--etcd", server.url, "--cluster", "san-1")
     host("node-1", mounted=True).set_up(*join, "--new")

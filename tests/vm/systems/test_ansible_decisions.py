@@ -397,6 +397,13 @@ def test_check_mode_only_tries_the_hold_and_passes_a_line_that_the_play_would_ed
     assert "fstab:2 needs it; add x-enforcer" in site.output
 
 
+def test_a_new_node_is_judged_by_its_new_settings(site: Site) -> None:
+    site.leave_cluster("node-2")
+    judge = 'for word; do case $word in --config=*) file=${word#*=};; esac; done; grep -q cut "$file" || exit'
+    site.put("node-2", "answer setup --json", f"file=etc/enforcer/enforcer.toml; {judge}")
+    assert site.play("--limit=node-2", ca="pem", settings={"lost": {"cut": "6s"}})
+
+
 def test_a_lost_login_replaces_no_settings(site: Site) -> None:
     old = 'kind = "etcd"\nendpoints = ["https://127.0.0.1:1"]\nca = "/ca"\nusername = "node"\npassword_file = "/word"\n'
     for node in NODES:

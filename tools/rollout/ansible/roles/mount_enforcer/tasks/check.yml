@@ -59,10 +59,12 @@
              | reject('in', _mount_enforcer_store | dict2items | selectattr('value') | map(attribute='key') | list) | list }}
       when: _mount_enforcer_lost | length > 0
 
-# It goes by the old settings, so it refuses another cluster. And a wrong password never reaches a running daemon.
+# It reads the old settings too, so it refuses another cluster. And a wrong password never reaches a running daemon.
 - name: Check the node, and the connection to etcd
   ansible.builtin.command:
-    argv: "{{ _mount_enforcer_setup_command + _mount_enforcer_final_policy + ['--dry-run'] + (['--new'] if _mount_enforcer_founds else []) }}"
+    argv: >-
+      {{ _mount_enforcer_setup_command + _mount_enforcer_final_settings + _mount_enforcer_final_policy
+         + ['--dry-run'] + (['--new'] if _mount_enforcer_founds else []) }}
     expand_argument_vars: "{{ false if ansible_version.full is version('2.16', '>=') else omit }}"
   vars:
     _mount_enforcer_moved: >-

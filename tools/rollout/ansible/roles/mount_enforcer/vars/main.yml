@@ -104,6 +104,9 @@ _mount_enforcer_final_policy: >-
   {%- set files = _mount_enforcer_site_policy if _mount_enforcer_held_back is not skipped else _mount_enforcer_policy_texts -%}
   {{ ['--dir=/usr/lib/enforcer/policy.d'] + files | sort | map('regex_replace', '^', '--dir=' ~ _mount_enforcer_stage.path) | list
      if _mount_enforcer_is_first and _mount_enforcer_given.policy else [] }}
+_mount_enforcer_final_settings: >-
+  {{ ['--config=' ~ _mount_enforcer_stage.path ~ _mount_enforcer_settings_file]
+     if _mount_enforcer_is_first and _mount_enforcer_settings_file in _mount_enforcer_differing else [] }}
 # A new node must not be the only one that lacks the protection.
 _mount_enforcer_begins_trial: >-
   {{ _mount_enforcer_given.trial and ansible_play_batch | map('extract', hostvars, '_mount_enforcer_enforces') is not any }}
