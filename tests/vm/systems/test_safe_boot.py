@@ -83,7 +83,8 @@ def reboots_beside_the_writer(site, tool, switches="", while_off=lambda: None):
     assert (of_standby, stacks) == ({}, set())
     failed = site.sh(two, "systemctl list-units --failed --plain --no-legend | cut -d ' ' -f 1")
     assert state == "degraded"
-    assert sorted(failed.split()) == [f"enforcer-prepare@srv-{name}.service" for name in ("lined", "nameless")]
+    check = site.sh(two, f"systemd-escape --path --template systemd-fsck@.service {NAMELESS.by_path}")
+    assert sorted(failed.split()) == ["enforcer-prepare@srv-lined.service", check]
 
 
 def test_the_standby_is_refused_each_disk_as_soon_as_its_set_up_has_ended(site):
