@@ -38,6 +38,10 @@ class Device:
         """The disk of a partition, or the device itself."""
         return self.below[0] if self.part.startswith("p") else self
 
+    @property
+    def is_virtio(self) -> bool:
+        return self.whole.name.startswith("vd")
+
     def disks(self) -> list[Device]:
         return [self] if self.login else [disk for lower in self.below for disk in lower.disks()]
 
@@ -205,8 +209,9 @@ class BlockLayer:
         return True
 
     def disks(self) -> list[Device]:
-        """List the disks that are present, in the order of their LUNs."""
-        return sorted((each for each in self.devices.values() if each.login), key=lambda x: x.lun.name if x.lun else "")
+        """List the SCSI disks that are present, in the order of their LUNs."""
+        disks = (each for each in self.devices.values() if each.login and not each.is_virtio)
+        return sorted(disks, key=lambda x: x.lun.name if x.lun else "")
 
     def target(self, luns: list[Lun], disk: int) -> Device | None:
         """Find the device that a step means by this number. None if its disk is gone."""

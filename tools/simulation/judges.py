@@ -141,17 +141,16 @@ class Judges:
         if device.has_strayed():
             kernel.conditions.note(messages.RESIZED)
         covering = f"{device.lun.name}//", f"{device.lun.name}/{device.part * (not device.has_strayed())}/"
-        is_virtio = device.whole.name.startswith("vd")  # only the daemons know the name of its lease
         if own := [lease for key, lease in leases.items() if key.startswith(covering)]:
             file.unprotected = False
             self._promises.of_writer(kernel, file, own)
         elif self.has_claimed(kernel, device.lun):
             kernel.conditions.note(messages.CLAIMED)
-        elif not (file.unprotected or is_virtio):
+        elif not (file.unprotected or device.is_virtio):  # only the daemons know the name of such a lease
             world.wrong("no-lease", f"{kernel.boot_id} can write to {device.name}, and etcd has no lease for that")
         if file.is_ungated:
             return
-        if not is_virtio and f"{device.lun.name}/{device.part}" in self._etcd.records("clean/"):
+        if not device.is_virtio and f"{device.lun.name}/{device.part}" in self._etcd.records("clean/"):
             world.wrong("false-record", f"{kernel.boot_id} writes to {device.name}, and etcd calls it released cleanly")
         for other in self.kernels if not file.direct else ():
             for cached in other.block.devices.values() if other is not kernel else ():

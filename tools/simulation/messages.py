@@ -29,6 +29,7 @@ RESIZED = "resized"  # a partition has another size in the kernel than in its ta
 RESTORED = "restored"  # etcd has gone back in time
 GATEWAYS = "gateways"  # the nodes reach a LUN by gateways that keep separate reservations
 HIDDEN_PATHS = "hidden-paths"  # a hypervisor has two paths behind a guest's disk
+VIRTIO = "virtio"  # a virtio disk is used
 ANYWHERE = "anywhere "  # before a cause that may be on another node
 THERE = "there "  # before a cause on the node whose name begins the warning
 FALSE_REFUSALS = ("does not know has mounted", "which is not ours", "an internal error")
@@ -69,6 +70,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "is kept: .* could not be written back: it is down, and has dirty pages": (CUT,),
     "is kept: a member of the btrfs .* has vanished": ("disk-gone", CUT),
     "promises no cut: no disk of wwn": (CUT,),
+    "promises no cut: vd. is not a SCSI disk": (VIRTIO,),
     "no reservation is used: it has no live path": (UNATTACHED,),
     "no reservation is used: the storage or a hypervisor aborts": (NO_PR_HELPER,),
     "no path of its map confirms its key": _DISKS,

@@ -92,11 +92,14 @@ class _DaemonLoop(Loop, VirtualLoop):
 class Node:
     """The machine, with all that outlasts a boot."""
 
-    def __init__(self, place: Path, setup: Setup, luns: list[Lun], network: Network, judges: Judges) -> None:
+    def __init__(
+        self, place: Path, setup: Setup, luns: list[Lun], nameless: list[Lun], network: Network, judges: Judges
+    ) -> None:
         self.name = place.name
         self.place = place
         self.setup = setup
         self.luns = luns
+        self.nameless = nameless
         self.network = network
         self.judges = judges
         self.conditions = Conditions()
@@ -157,6 +160,7 @@ class Boot:
         self.host.servers[PORT] = partial(node.network.connect, node.conditions)
         self.kernel = Kernel(self.host, self.id, node.conditions, node.judges.void_permit)
         self.kernel.block.build(node.setup.stack, node.luns, node.name, node.setup.volumes)
+        self.nameless = [self.kernel.block.add_virtio(x, node.name, slot) for slot, x in enumerate(node.nameless)]
         own = {"proc/sys/kernel/random/boot_id": self.id, "sys/class/dmi/id/product_uuid": f"abcdef-{node.name}"}
         for path, text in (_FILES | own).items():
             self.kernel.machine.write(path, text)

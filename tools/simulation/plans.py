@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import itertools
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -43,6 +43,24 @@ class Plan:
 
 def make(seed: int, **fixed: Any) -> Plan:
     """The last digit of a seed says its kind. ``fixed``: the fields of the setup that the seed does not choose."""
+    plan = _of_luns(seed, fixed)
+    if plan.setup.ruled:
+        return plan
+    dice = random.Random(f"nameless {seed}")
+    setup = replace(plan.setup, nameless=dice.choice(("ext4", "ext4", "xfs", "lvm")))
+    return replace(plan, setup=setup, steps=(*plan.steps, *_nameless_uses(dice, plan)))
+
+
+def _nameless_uses(dice: random.Random, plan: Plan) -> Iterator[Step]:
+    """Plan mounts of the virtio disks, from the first moment until the last fault."""
+    end_s = max((step.at_s for step in plan.steps), default=0)
+    for at_s, node in itertools.product(range(0, int(end_s), 6), range(plan.setup.nodes)):
+        for_s = dice.choice((0.1, 1, 1, 8, 20))
+        step = Step(dice.choice(("mount", "fsconfig")), node, for_s, round(at_s + dice.uniform(0, 6), 3), nameless=True)
+        yield step._replace(disk=dice.choice((0, 0, 1)))
+
+
+def _of_luns(seed: int, fixed: Mapping[str, Any]) -> Plan:
     dice = random.Random(seed)
     setup = Setup(
         stack=dice.choice(STACKS),

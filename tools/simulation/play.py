@@ -20,6 +20,8 @@ READY_S = 4.0  # a new cluster grants leases by then
 DELAYS = (*network.FAULTS, *disks.FAULTS, "slow-state", "slow-look", "slow-callers")
 BLOWS = ("kill-daemon", "kill-keeper", "stop-daemon", "stop-keeper", "restart", "starve", "power", "reload", "expire")
 LOSSES = ("disk-down", "disk-gone")
+_LONG_S = 1000.0
+_COMPARE_S = 7.0  # a use may wait for a new comparison
 _CUE_S = 10.0  # then a step is left out
 
 
@@ -48,6 +50,24 @@ def use_free_disks(site: Site) -> None:
             Attempt(site, Step(dice.choice(("mount", "fsconfig")), number, disk=disk)).must_work("stuck").worked()
         nothing_stays(site, "res")
         node.boot.judge_tasks()
+    if site.setup.nameless:
+        _use_nameless_disks(site)
+
+
+def _use_nameless_disks(site: Site) -> None:
+    """The copies must mount side by side. Each node must get the shared disk, while the others try it too."""
+    nodes = range(site.setup.nodes)
+
+    def hold(node: int, disk: int) -> Use:
+        return Attempt(site, Step("mount", node, _LONG_S, disk=disk, nameless=True)).must_work("stuck", _COMPARE_S)
+
+    for use in [hold(node, 1) for node in nodes]:
+        use.end()
+    for node in nodes:
+        use = hold(node, 0)
+        Use(site, Step("mount", node - 1, nameless=True)).worked()
+        use.end()
+        nothing_stays(site, "res")
 
 
 def _do(site: Site, step: Step) -> None:

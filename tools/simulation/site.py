@@ -12,7 +12,7 @@ from tools.simulation.judges import Judges
 from tools.simulation.network import Network
 from tools.simulation.node import Node
 from tools.simulation.scheduler import Thread, world
-from tools.simulation.storage import Setup, make_luns
+from tools.simulation.storage import Setup, make_luns, make_nameless
 
 
 class Site:
@@ -29,7 +29,8 @@ class Site:
         self.judges = Judges(setup, self.luns, self.etcd)
         self.counts = self.judges.counts
         self.nodes = [
-            Node(place / f"node-{n}", setup, self.luns, self.network, self.judges) for n in range(setup.nodes)
+            Node(place / f"node-{n}", setup, self.luns, nameless, self.network, self.judges)
+            for n, nameless in enumerate(make_nameless(setup))
         ]
         for node in self.nodes:
             node.switches = {each.name: each.switch for each in self.nodes}

@@ -22,6 +22,7 @@ class Step(NamedTuple):
     nth: int = 1  # it waits until the cue has come so often
     lag_s: float = 0.0
     until: str = ""  # a use ends early after these cues of its node, as in "grant release"
+    nameless: bool = False  # of a use: ``disk`` counts the node's virtio disks
 
     def __repr__(self) -> str:
         given = (f"{name}={x!r}" for name, x in self._asdict().items() if x != self._field_defaults.get(name, x))

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -36,6 +37,7 @@ class Setup:
     agents: str = ""  # each node has a fence agent, which runs "by-hand" or "on-demand"
     lio: bool = False  # the storage array is LIO
     ruled: bool = True  # a rule enforces on the LUNs, and not the default
+    nameless: str = ""  # each node also has two virtio disks with such content: a shared one, and a template's copy
 
 
 class Mark(NamedTuple):
@@ -90,6 +92,44 @@ class Lun:
         """Make two partitions that meet at this sector."""
         self.partitions = [(labels.FIRST, border - labels.FIRST), (border, SECTORS - border)]
         self.labels = {labels.MBR_AT: labels.mbr(*self.partitions)}
+
+
+class TemplateLun(Lun):
+    """A LUN made from a template. Its filesystem changes only where the real one does."""
+
+    def __init__(self, number: int = 7, kind: str = "ext4", uuid: bytes = b"template") -> None:
+        super().__init__(number)
+        self.kind = kind
+        self._changes = itertools.count(1000 * number)
+        self.format(uuid)
+
+    def format(self, uuid: bytes) -> None:
+        self.uuid = uuid
+        self.labels = self._content(0) if uuid else {}
+
+    def write(self) -> None:
+        self.labels = self._content(next(self._changes))
+
+    def mark_ext4(self, start: int, *, mounted: bool) -> None:
+        if self.uuid and self.kind != "btrfs":
+            self.write()
+
+    def _content(self, change: int) -> dict[int, bytes]:
+        ext4 = labels.ext4_head(self.uuid, mounts=change, mounted_s=int(time.time()) if change else 0)
+        return {
+            "ext4": {0: ext4},
+            "xfs": {0: labels.xfs_head(self.uuid), labels.XFS_LOG_AT: labels.xfs_log(1 + change % 100, change)},
+            "btrfs": {labels.BTRFS_AT: labels.btrfs_label(self.uuid, 1, generation=change)},
+            "lvm": {0: labels.lvm_head({0: 0}), labels.FIRST * 512: ext4},
+        }[self.kind]
+
+
+def make_nameless(setup: Setup) -> list[list[Lun]]:
+    """Make the virtio disks of each node: the shared one, and its copy of a template."""
+    if not setup.nameless:
+        return [[]] * setup.nodes
+    shared = TemplateLun(7, setup.nameless, b"shared")
+    return [[shared, TemplateLun(8 + number, setup.nameless)] for number in range(setup.nodes)]
 
 
 def make_luns(stack: str, volumes: int) -> list[Lun]:

@@ -11,6 +11,7 @@ from enforcer.model.resource import DevNum
 from tools.simulation.block import Device, File
 from tools.simulation.gate import Refused
 from tools.simulation.kernel import Superblock
+from tools.simulation.messages import VIRTIO
 from tools.simulation.scheduler import Thread, sleep, world
 from tools.simulation.site import Site
 from tools.simulation.steps import Step
@@ -40,15 +41,16 @@ class Use:
     """
 
     def __init__(self, site: Site, step: Step, device: Device | None = None) -> None:
-        self._device = device
         self._site = site
         self._step = step
         self._boot = site.nodes[step.node].boot
+        self._device = self._boot.nameless[step.disk] if step.nameless else device
         self._kernel = self._boot.kernel
         self._block = self._kernel.block
         self._judges = site.judges
         self._free = [lun for lun in site.luns if self._kernel.gate.enforces and site.judges.is_free(lun)]
-        self._name = f"{step.what} {step.disk}"
+        self._disk = self._boot.nameless[step.disk].name if step.nameless else str(step.disk)
+        self._name = f"{step.what} {self._disk}"
         self.began = False
         self.ready = False  # all its steps are done, and it only lasts
         self.error = 0
@@ -67,7 +69,8 @@ class Use:
             self.thread.join()
 
     def _run(self) -> None:
-        of_stack = {"md": self._assemble, "btrfs": self._btrfs}.get(self._site.setup.stack, self._ext4)
+        stack = "disks" if self._step.nameless else self._site.setup.stack
+        of_stack = {"md": self._assemble, "btrfs": self._btrfs}.get(stack, self._ext4)
         programs: dict[str, Callable[[], None]] = {
             "open": self._dd,
             **dict.fromkeys(TOOLS, self._tool),
@@ -80,6 +83,8 @@ class Use:
             self._need(self._step.twist == "early" or self._is_covered(), "the product promises nothing yet")
             self._say("...")
             self._kernel.conditions.note(self._step.what)
+            if self._step.nameless:
+                self._kernel.conditions.note(VIRTIO)
             if not self._kernel.gate.enforces:
                 self._kernel.conditions.note("older-use")
             (self._qemu if self._step.what in _INCOMING else programs.get(self._step.what, of_stack))()
@@ -94,7 +99,7 @@ class Use:
         They also wait for the end of the claims that they made while the first node could not list its disks.
         """
         first = self._site.nodes[0].boot
-        if self._site.setup.install_s and first.id.endswith(".1") and first.host.on:
+        if self._site.setup.install_s and not self._step.nameless and first.id.endswith(".1") and first.host.on:
             if self._boot is first:
                 return True
             older = (file for file in first.kernel.block.files if file.unprotected and file.writes and file.device.lun)
@@ -114,7 +119,7 @@ class Use:
     def _task(self, *command: str) -> Iterator[Task]:
         signal = self._step.twist if self._step.twist in ("restart", "kill") else ""
         with running(*command, signal=signal, signal_s=self._step.size_s) as task:
-            self._name = f"{self._step.what} {self._step.disk} ({command[0]} {task.pid})"
+            self._name = f"{self._step.what} {self._disk} ({command[0]} {task.pid})"
             yield task
 
     def _target(self) -> Device:
