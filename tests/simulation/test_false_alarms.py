@@ -10,7 +10,7 @@ from tools.simulation.conditions import Fault
 from tools.simulation.play import begin
 from tools.simulation.scheduler import sleep, until, world
 from tools.simulation.steps import Step
-from tools.simulation.storage import MIRROR_UUID, Setup, label_btrfs
+from tools.simulation.storage import MIRROR_UUID, Setup, TemplateLun, label_btrfs
 from tools.simulation.story import hit
 from tools.simulation.uses import Use
 
@@ -196,6 +196,22 @@ def test_a_mount_by_a_stranger_is_told():
 
     (told,) = warnings_of(story)
     assert "sda was changed outside the cluster since node-0 unmounted it" in told
+
+
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_a_mount_by_a_stranger_is_told_of_a_nameless_disk_but_that_of_its_copy_is_not(is_copy):
+    def story(site):
+        lun = TemplateLun()
+        luns = lun, TemplateLun(8) if is_copy else lun
+        one, two = (x.boot.kernel.block.add_virtio(each, x.name) for x, each in zip(site.nodes, luns, strict=True))
+        sleep(TTL_S)
+        assert Use(site, Step("mount"), one).worked() and until(lambda: site.etcd.records("clean/"), 10, every_s=0.01)
+        if not is_copy:
+            sleep(2)
+            lun.write()
+        assert Use(site, Step("mount", 1), two).worked()
+
+    assert ["was changed outside the cluster" in each for each in warnings_of(story)] == [True] * (not is_copy)
 
 
 def test_one_lost_read_of_a_paused_daemon_is_no_outage_of_the_store():

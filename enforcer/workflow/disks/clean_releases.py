@@ -17,6 +17,7 @@ from functools import partial
 
 from enforcer.cluster.store import KeepsCleanReleases, LeaseStore
 from enforcer.model.clean_release import CleanRelease
+from enforcer.model.disk_content import is_content_name
 from enforcer.model.errors import EnforcerError, LeaseLost
 from enforcer.model.lease import Denied, Granted, Lease, Standing
 from enforcer.model.request_clock import own_limits
@@ -70,7 +71,10 @@ class CleanReleases:
         found = recovery.marks(now, records[0], device.path)
         if now and before and now.uuid == before.uuid and now != before:
             since = f"{records[0].node} unmounted it at {records[0].at} ({before.mounts} mounts then, {now.mounts} now)"
-            self._changed[records[0]] = "" if found else f"{device.name} was changed outside the cluster since {since}"
+            # Two copies of a template have one content name until a write has told them apart.
+            is_copy = is_content_name(records[0].resource.lun) and now.mounted_s <= before.mounted_s
+            warning = f"{device.name} was changed outside the cluster since {since}"
+            self._changed[records[0]] = "" if found or is_copy else warning
         return tuple(replace(mark, pulse=head[: recovery.HEAD_BYTES]) for mark in found)  # only a copy is watched
 
     async def confirm(self, leases: Collection[Lease]) -> Denied | None:
