@@ -136,6 +136,7 @@ async def put_together(
     signs = claims_wiring.make_signs(base, devices, cib)
     comparer = await contents_wiring.recall(base, kernel.tables, devices, signs)
     claimant = await claims_wiring.recall(base, devices, signs)
+    await devices.classifier.resume_writing()
     view = make_view(base.settings, devices.resolve, base.recorder.notice, base.disks, cib.hear)
     outside.push_async_callback(view.close)
     files = Files(base.settings, lambda: configuration.taken, audit_only=start.audit_only)

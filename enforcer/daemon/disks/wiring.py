@@ -39,7 +39,11 @@ class Disks(Feature):
 
 
 async def find_devices(base: Base, kernel: Gate, outdated: OutdatedStacks | None = None) -> tuple[Devices, DiskNaming]:
-    """Put every device of this node into the kernel's tables, before anything is enforced."""
+    """Put every device of this node into the kernel's tables, before anything is enforced.
+
+    A gate that has outlived the last daemon keeps its entries until ``resume_writing``. Without the claims and the
+    comparisons, the disks that have no rule would be open meanwhile.
+    """
     paths, store = base.settings.paths, base.settings.store
     own = [paths.state_dir, paths.run_dir, paths.log_dir]
     if store.device:
@@ -62,10 +66,12 @@ async def find_devices(base: Base, kernel: Gate, outdated: OutdatedStacks | None
     identities.passive = maps.holds if store.kind is StoreKind.KUBERNETES else maps.is_shared_luks
     if not kernel.adopted:
         kernel.tables.configure(enforce=0)
+    elif not devices.alone:
+        devices.classifier.pause_writing()
     tell_fstypes(base.policy.now, kernel.tables)
     if devices.seen_unknown():  # or every disk of this node would be guarded until a lease store answers
         await recall(devices, base.seen_file)
-    if not devices.alone:  # a gate that has outlived the last daemon must not lose these names for a moment
+    if not devices.alone:
         devices.content_names = await asyncio.to_thread(content_names.read, base.settings.paths.state_dir)
     await asyncio.to_thread(devices.rescan)
     return devices, DiskNaming(devices, names)

@@ -63,7 +63,20 @@ class Classifier:
         self._loading: set[DevNum] = set()  # maps that are given another table
         self.withheld: dict[DevNum, list[Callable[[], bool]]] = {}  # see Scanner.withhold
         self._coming: dict[DevNum, dict[int, Device]] = {}  # maps, by request, as a permitted table will make them
+        self._is_paused = False
         uses.older.listeners.append(self._follow_use)
+
+    def pause_writing(self) -> None:
+        """Leave the entries as they are, while the verdicts still lack facts."""
+        self._is_paused = True
+
+    async def resume_writing(self) -> None:
+        """Write the entry of each device, if that was paused."""
+        if self._is_paused:
+            self._is_paused = False
+            async for dev in in_portions(self._catalogue.known):
+                if known := self._catalogue.known.get(dev):
+                    self.write(known)
 
     @property
     def gone(self) -> frozenset[DevNum]:
@@ -139,11 +152,14 @@ class Classifier:
     def write(self, known: Known) -> None:
         """Write the entry of a device, unless it is gone or gets another table."""
         dev = known.device.dev
-        if dev not in self._gone and dev not in self._loading:  # else it is unknown what the number will stand for
-            if dev in self.withheld and not known.guarding.guarded:
-                self._table.delete(dev)
-            else:
-                self._table.write(known)
+        if self._is_paused:
+            return
+        if dev in self._gone or dev in self._loading:  # it is unknown what the number will stand for
+            return
+        if dev in self.withheld and not known.guarding.guarded:
+            self._table.delete(dev)
+        else:
+            self._table.write(known)
 
     async def set_seen_by(self, seen: Mapping[str, frozenset[str]], others: OtherNames | None = None) -> bool:
         """Learn what the other nodes publish, and guard a LUN that turns out to be multi-attached.
