@@ -58,10 +58,12 @@ def _use_nameless_disks(site: Site) -> None:
     """The copies must mount side by side. Each node must get the shared disk, while the others try it too."""
     nodes = range(site.setup.nodes)
 
-    def hold(node: int, disk: int) -> Use:
-        return Attempt(site, Step("mount", node, _LONG_S, disk=disk, nameless=True)).must_work("stuck", _COMPARE_S)
+    def hold(node: int, disk: int, what: str = "mount") -> Use:
+        return Attempt(site, Step(what, node, _LONG_S, disk=disk, nameless=True)).must_work("stuck", _COMPARE_S)
 
-    for use in [hold(node, 1) for node in nodes]:
+    copies = [hold(node, 1) for node in nodes]
+    sleep(2 * _COMPARE_S)
+    for use in (*(hold(node, 1, "fsconfig") for node in nodes), *copies):  # the kernel alone judges a second mount
         use.end()
     for node in nodes:
         use = hold(node, 0)
