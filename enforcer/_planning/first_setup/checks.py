@@ -22,7 +22,7 @@ from enforcer._planning.written_by_all import WrittenByAll
 from enforcer.linux.distribution import text_of
 from enforcer.model.resource import LOOK_LOCAL, Device
 from enforcer.policy import spellings
-from enforcer.policy.rules import Policy
+from enforcer.policy.rules import MultiAttached, Policy
 
 if TYPE_CHECKING:
     from enforcer.settings import Settings
@@ -104,7 +104,12 @@ def _next_boot(policy: Policy, node: ThisNode) -> Iterator[Stop]:
 
 
 def _boot_after_a_join(policy: Policy, node: ThisNode) -> Iterator[Stop]:
-    """A LUN needs a lease once a later node sees it, and that node cannot check this one's boot."""
+    """A LUN needs a lease once a later node sees it, and that node cannot check this one's boot.
+
+    A kept default that refuses is the site's choice, and only gets a note.
+    """
+    if policy.defaults.multi_attached is not MultiAttached.LEASE:
+        return
     system = {resource.lun for device in node.devices if device.system for resource in device.resources}
     remote = {resource.lun for x in node.devices if x.all_transports - LOOK_LOCAL for resource in x.resources}
     later = replace(node, seen=dict.fromkeys(remote - system - {*(node.seen or ())}, frozenset({"another node"})))

@@ -352,6 +352,18 @@ def test_a_lun_with_the_data_of_etcd_stops_it_before_another_node_sees_that(node
     assert node.exempt("--exempt", "/dev/sdc1") == {"sdc1"}
 
 
+def test_a_private_lun_with_the_data_of_etcd_does_not_stop_it_under_a_kept_default_that_refuses(node):
+    on_etcd(node)
+    node.write("usr/lib/systemd/system-generators/enforcer-fstab-generator", "")
+    node.write("etc/fstab", "/dev/sdc1 /var/lib/etcd ext4 defaults 0 2\n")
+    node.policy(rule("san", "enforce", A))
+    plan = node.plan()
+    (note,) = etcd_checks.luns_have_rules(plan.policy, None, "node-1", plan.node.devices)
+    assert C in note and "refused once another node sees them" in note
+    node.peers = [peer()]
+    assert "/var/lib/etcd" in node.stop()
+
+
 def test_a_shared_disk_below_drbd_stops_it(node):
     node.virtual("drbd0", "147:0")
     node.stack("drbd0", "sdd1")
