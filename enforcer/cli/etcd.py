@@ -125,14 +125,15 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
         rebuilt = outcome.rebuilt
         for step in _hold.as_steps(outcome):
             report.tell(*step)
+    status = {} if options.dry_run else starting.status(client)
     if options.json:
         changed = plan.changes or bool(rebuilt)
-        ending = protection.as_json(plan.protected.policy, plan.chosen)
+        ending = protection.as_json(plan.protected.policy, plan.chosen, status)
         ending["others_record"] = plan.protected.others_record
         output.json({"schema": 1, "changed": changed, "dry_run": options.dry_run, "done": report.done, **ending})
     else:
         output.line(for_terminal(_outcome(plan, rebuilt, dry_run=options.dry_run), 1024))
-        for line in () if options.dry_run else protection.last_lines(plan.protected.policy, plan.chosen):
+        for line in () if options.dry_run else protection.last_lines(plan.protected.policy, plan.chosen, status):
             output.line(line)
     return Exit.OK
 

@@ -102,13 +102,14 @@ def run(options: Namespace, output: Output, services: Services | None = None) ->
     outcome = _hold.secure(options.socket)
     for note in outcome.warnings:
         shown.line(f"Warning: {for_terminal(note, 2048)}")
+    status = starting.status(Client(options.socket))
     if options.json:
         done = [*((_DONE[step.verb], step.what) for step in steps), *_hold.as_steps(outcome)]
         done += (("note", each) for each in plan.protected.notes)
-        ending = protection.as_json(plan.protected.policy, plan.chosen)
+        ending = protection.as_json(plan.protected.policy, plan.chosen, status)
         output.json({"schema": 1, "done": [{"did": did, "what": what} for did, what in done], **ending})
         return Exit.OK
-    state, takeover = protection.last_lines(plan.protected.policy, plan.chosen)
+    state, takeover = protection.last_lines(plan.protected.policy, plan.chosen, status)
     output.line(f"{for_terminal(now.node.name)} has joined as host id {options.host_id}. {state}")
     output.line("See whether your LUNs can be reserved: enforcer reservation test DEVICE")
     if options.host_id == disk.FIRST_HOST:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import shlex
 import sys
 from argparse import Namespace
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -16,6 +16,7 @@ from enforcer._planning.first_setup.other_nodes import OtherNodes
 from enforcer._planning.first_setup.policy_file import Installed, NewFile
 from enforcer._planning.first_setup.stop import Stop
 from enforcer._planning.this_node import ThisNode
+from enforcer.audit.loose import mapping
 from enforcer.cli.output import Output
 from enforcer.install.kubernetes.files import Planned
 from enforcer.install.pair.services import Command
@@ -131,25 +132,28 @@ def offer_to_stop(protection: Protection, shown: Output) -> None:
     raise _refusal([Stop(each.what, f"it is idle here, so add --yes, or run: {commands}") for each in protection.idle])
 
 
-def last_lines(policy: Policy, chosen: Settings) -> tuple[str, str]:
-    """Say whether the node is protected, and how a dead node's disks become free."""
+def last_lines(policy: Policy, chosen: Settings, status: Mapping[str, object]) -> tuple[str, str]:
+    """Say whether the node is protected, and how a dead node's disks become free. ``status`` is the daemon's."""
+    return _shortfall(policy, status) or "It enforces its policy.", _takeover(chosen)
+
+
+def as_json(policy: Policy, chosen: Settings, status: Mapping[str, object]) -> dict[str, object]:
+    """Say the same as :func:`last_lines`. A dry run has an empty ``status``."""
+    return {"enforces": not _shortfall(policy, status), "takeover": _takeover(chosen)}
+
+
+def _shortfall(policy: Policy, status: Mapping[str, object]) -> str:
+    """Say why the node does not enforce all of this policy. Empty if it does."""
+    if status.get("mode") == "audit":
+        return "It is unprotected, because enforcerd only records (enforcer=audit, --audit-only): enforcer status"
+    if mapping(status, "files").get("policy_differs"):
+        return "Its policy files are not in force until you run: enforcer policy reload"
     until = "unprotected until you run on each node: enforcer policy promote --all"
     if not can_refuse(policy):
-        state = f"It only records, and is {until}"
-    elif recording := _recording(policy):
-        state = f"It only records on the disks of {for_terminal(some(recording))}, which are {until}"
-    else:
-        state = "It enforces its policy."
-    return state, _takeover(chosen)
-
-
-def as_json(policy: Policy, chosen: Settings) -> dict[str, object]:
-    """Say the same as :func:`last_lines`."""
-    return {"enforces": can_refuse(policy) and not _recording(policy), "takeover": _takeover(chosen)}
-
-
-def _recording(policy: Policy) -> list[str]:
-    return [rule.id for rule in policy.rules if rule.mode is RuleMode.AUDIT]
+        return f"It only records, and is {until}"
+    if recording := [rule.id for rule in policy.rules if rule.mode is RuleMode.AUDIT]:
+        return f"It only records on the disks of {for_terminal(some(recording))}, which are {until}"
+    return ""
 
 
 def _takeover(chosen: Settings) -> str:

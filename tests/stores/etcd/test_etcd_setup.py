@@ -237,6 +237,18 @@ def test_a_node_joins_a_trial_and_says_so_and_a_second_run_does_not_end_it(host,
         assert [rule.mode for rule in parse.load([node.policy]).rules] == ["audit"]
 
 
+def test_a_second_run_does_not_say_that_a_policy_enforces_which_is_not_loaded(host, server: Members) -> None:
+    node = host()
+    join = ("--etcd", server.url, "--cluster", "san-1")
+    node.set_up(*join, "--new", "--audit")
+    node.policy.write_text('[defaults]\nmulti_attached = "lease"\n')
+    said = node.set_up(*join)
+    assert "It enforces" not in said and "enforcer policy reload" in said
+    assert not json.loads(node.set_up(*join, "--json"))["enforces"]
+    node.ask("typed", "policy", "reload")
+    assert "It enforces its policy." in node.set_up(*join)
+
+
 def test_a_dry_run_judges_by_other_settings_and_still_keeps_the_cluster(host, server: Members) -> None:
     node = host()
     (ha := node.root / "etc/pve/ha").mkdir(parents=True)

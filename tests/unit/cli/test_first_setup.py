@@ -216,8 +216,15 @@ def test_a_policy_of_the_role_gets_no_further_file(node):
 def test_it_does_not_say_that_it_enforces_while_a_rule_only_records(node):
     node.policy(rule("san", "audit", "wwn-*"))
     policy = node.plan().policy
-    assert "only records on the disks of san" in protection.last_lines(policy, node.settings)[0]
-    assert not protection.as_json(policy, node.settings)["enforces"]
+    assert "only records on the disks of san" in protection.last_lines(policy, node.settings, {})[0]
+    assert not protection.as_json(policy, node.settings, {})["enforces"]
+
+
+@pytest.mark.parametrize(("mode", "said"), [("enforce", "It enforces"), ("audit", "It is unprotected")])
+def test_it_does_not_say_that_it_enforces_while_the_daemon_only_records(node, mode, said):
+    told = node.plan().policy, node.settings, {"mode": mode}
+    assert protection.last_lines(*told)[0].startswith(said)
+    assert protection.as_json(*told)["enforces"] == (mode == "enforce")
 
 
 def test_a_trial_adds_only_its_defaults_to_rules_that_only_record(node):
@@ -276,7 +283,7 @@ def test_no_cluster_of_the_vendors_guides_stops_it(beside, cluster, name, store,
 
 
 def test_a_fencing_that_frees_no_lease_stops_it_unless_there_is_another_takeover(beside, cluster):
-    assert "when Pacemaker has switched it off" in protection.last_lines(beside.plan().policy, beside.settings)[1]
+    assert "when Pacemaker has switched it off" in protection.last_lines(beside.plan().policy, beside.settings, {})[1]
     cluster.cib = cib(POWER.replace("ipmilan", "scsi"), FS)
     assert f"would free no lease of {THERE}: fence_scsi may leave a node on" in beside.stop()
     beside.change("lost", reservation=("*",))
