@@ -126,7 +126,7 @@ class Comparer:
         return replace(mine, contents=entries) if entries else mine
 
     def _contents(self) -> list[Content]:
-        """The claim on an absent disk stays published until the file has lost it."""
+        """The claim on an absent disk stays published until the file has lost it. An unread one may be in use."""
         here = {each.compared.record.id for each in self._tracked.all.values() if each.compared}
         absent = (x for x in (*self._tracked.absent(), *self._may_have) if x.is_nameless_claim and x.id not in here)
         return [
@@ -134,7 +134,7 @@ class Comparer:
                 x.content()._replace(of_boot=self._lifetimes.is_of_boot(x.record, self._may_have))
                 for _, x in self._disks()
             ),
-            *(each.while_absent(self._here) for each in absent),
+            *(each.while_absent(self._here) for each in (*absent, *self._tracked.unread_with_names())),
         ]
 
     async def settle(self, look: Telling, own: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None:

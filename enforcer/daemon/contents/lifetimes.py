@@ -123,9 +123,11 @@ class Lifetimes:
 
     def _stays(self, absent: Record, peers: Sequence[Peer]) -> bool:
         """An absent disk cannot be compared, so its claim yields to each live node that may have it."""
+        if not self._tracked.knows_all:
+            return True  # it may only be unread, and in use
         if any(x.live and x.content.uuids == absent.uuids and x.content.disk not in absent.copies for x in peers):
             return False
-        return not (self._tracked.knows_all and self._signs.found.missing.isdisjoint(absent.lines))
+        return not self._signs.found.missing.isdisjoint(absent.lines)
 
     async def inherit(self, each: Tracked) -> bool:
         """Claim a new disk without the store, if it has a UUID of a private one that is gone. A blank one is open."""

@@ -76,6 +76,10 @@ class TrackedDisks:
         """List the private disks without an identity that are gone or unread."""
         return [each for each in self._spare if each.is_nameless_claim]
 
+    def unread_with_names(self) -> list[Record]:
+        """List the records with a content name that may be those of an unread disk."""
+        return [] if self.knows_all else [each for each in self._spare if each.name and is_node_only(each.lun)]
+
     def names(self) -> dict[str, str]:
         """Give the content names by the LUNs of the hardware. An unread disk has the name that it had last."""
         unread = {lun for lun, each in self.all.items() if not each.compared}

@@ -51,8 +51,8 @@ class Record:
         return self.claimed and not self.name and is_node_only(self.lun)
 
     def while_absent(self, here: str) -> Content:
-        """Make the entry of a private disk that cannot be read now."""
-        return Content(self.uuids, short_hash(here, self.id), self.id, claimed=True)
+        """Make the entry of a disk that cannot be read now."""
+        return Content(self.uuids, short_hash(here, self.id), self.id, name=self.name, claimed=self.claimed)
 
 
 class Peer(NamedTuple):
