@@ -48,6 +48,7 @@ class Fingerprint(NamedTuple):
     uuids: str = ""  # a hash of all; empty if it has none
     digest: str = ""
     left_out: bool = False  # all nodes write it by design, or DRBD keeps it equal to another disk
+    has_stack: bool = False  # an md array or a volume that writes to it as soon as udev starts it
 
 
 def read_fingerprint(read: Read, size: int) -> Fingerprint:
@@ -59,11 +60,14 @@ def read_fingerprint(read: Read, size: int) -> Fingerprint:
     uuids = set[str]()
     for area in (disk, *parts):
         first = head if area is disk else area.read(0, HEAD_BYTES)
-        uuids.update(_uuids(area, first))
+        arrays = [each.id for each in parse_label(area.read, area.size, PoolKind.MD).pools]
+        reading.has_stack |= bool(arrays)
+        uuids.update(_uuids(area, first, arrays))
         reading.look_into(area, first, _MOST_LAYERS)
     if reading.error is not None:
         raise reading.error
-    return Fingerprint(short_hash(*sorted(uuids)) if uuids else "", reading.digest.hexdigest()[:16], reading.left_out)
+    digest = reading.digest.hexdigest()[:16]
+    return Fingerprint(short_hash(*sorted(uuids)) if uuids else "", digest, reading.left_out, reading.has_stack)
 
 
 class _Area(NamedTuple):
@@ -89,7 +93,7 @@ class _Reading:
         self._volumes = 0
         self.digest = hashlib.sha256()
         self.error: OSError | None = None  # the parsers of labels go on after one
-        self.left_out = False
+        self.left_out = self.has_stack = False
 
     def read(self, offset: int, length: int) -> bytes:
         if self.error is not None:
@@ -122,6 +126,7 @@ class _Reading:
             yield area.part(int(data[1]), area.size)
         if group := _group(area, head):
             self.left_out |= "lvmlock" in group.volumes  # sanlock writes there on every node, for lvmlockd
+            self.has_stack |= any(each.kind != "striped" or each.made_of for each in group.volumes.values())
             for _, volume in sorted(group.volumes.items()):
                 on_disk = _volume(area, volume, label.volume_uuid(head))
                 if on_disk is not None and self._volumes < _MOST_VOLUMES:
@@ -129,14 +134,14 @@ class _Reading:
                     yield on_disk
 
 
-def _uuids(area: _Area, head: bytes) -> Iterator[str]:
+def _uuids(area: _Area, head: bytes, arrays: list[str]) -> Iterator[str]:
     """Name the filesystem, physical volume, LUKS container or pool. The members of one pool get different names."""
     if not _is_only_swap(area, head):
         yield from (mark.value for mark in contents.filesystems(head))
     if head.startswith(b"_BHRfS_M", 65536 + 64):
         yield head[65536 + 267 : 65536 + 283].hex()  # dev_item.uuid in struct btrfs_super_block
-    if arrays := parse_label(area.read, area.size, PoolKind.MD).pools:
-        yield from (each.id for each in arrays)
+    if arrays:
+        yield from arrays
         blocks = (area.read(at, 256) for at in (0, 4096, (area.size - 8192) // 4096 * 4096))
         yield from (block[168:184].hex() for block in blocks if block.startswith(_MD_MAGIC))
     pairs = nvlist.label_pairs(head[16 << 10 : 20 << 10])

@@ -4,11 +4,13 @@
 import asyncio
 
 import pytest
-from lab_site import check, end, restart
+from lab_site import ask, check, end, restart
 from test_contents import SETTLE_S, Disk, attach, mount
-from test_contents_at_boot import visit
+from test_contents_at_boot import fence, visit
 
 from enforcer.daemon.contents.own_disks import OwnDisks
+from tools.rig import labels
+from tools.rig.labels import Volume
 from tools.simulation.scheduler import sleep
 
 
@@ -40,3 +42,35 @@ def test_a_mounted_disk_is_refused_elsewhere_while_its_node_reads_it_slowly_afte
         assert mount(site, 2, there).began
 
     check(story, nodes=3)
+
+
+class Pool(Disk):
+    """The only disk of the group "vg", which has a thin pool."""
+
+    def _content(self, change):
+        parts = Volume("pool_tmeta"), Volume("pool_tdata")
+        pool = Volume("pool", "thin-pool", ("pool_tmeta", "pool_tdata"))
+        head = labels.group_head("vg", (*parts, pool, Volume("thin", "thin", ("pool",))), "pv")
+        return {0: head, labels.FIRST * 512: labels.ext4_head(self.uuid, mounted_s=change)}
+
+
+class Mirror(Disk):
+    def _content(self, change):
+        return {labels.MD_AT: labels.md_label(bytes(range(1, 17)))}
+
+
+@pytest.mark.parametrize("lun", [Pool, Mirror, lambda: Disk(kind="lvm")], ids=["pool", "mirror", "plain volume"])
+def test_a_fencing_frees_no_moved_disk_with_a_stack_that_the_next_boot_would_write_to(lun):
+    def story(site):
+        (one, two), disk = site.nodes, lun()
+        visit(site, 1, disk)
+        assert mount(site, 0, attach(one, disk)).began
+        sleep(SETTLE_S)
+        fence(one, two)
+        there = attach(two, disk)
+        assert mount(site, 1, there).began is (type(disk) is Disk)
+        if type(disk) is not Disk:
+            ask(two, "node-retire", node=one.name)
+            assert mount(site, 1, there).began
+
+    check(story)

@@ -67,15 +67,15 @@ class Lifetimes:
     async def look(self, peers: Sequence[Peer]) -> None:
         """Note the signs of each disk in its record, and end the claims on absent disks that the boot does not need."""
         tracked = self._tracked
-        disks = [(x.own, x.compared) for x in tracked.all.values() if x.compared and x.own.is_nameless]
+        disks = [(x, x.compared) for x in tracked.all.values() if x.compared and x.own.is_nameless]
         if disks or tracked.absent():
             await self._signs.look()
         self._of_boot = set()
-        for own, disk in disks:
+        for each, disk in disks:
             disk.record = record = self._with_signs(disk.record)
-            if own.is_apart:  # no other node hears of its claim
+            if each.own.is_apart:  # no other node hears of its claim
                 disk.record = replace(record, boot="")
-            elif self._moves(record):
+            elif self._moves(record, has_stack=each.has_stack):
                 disk.record = replace(record, boot=self._boot_id)
                 self._of_boot.add(record.id)
         tracked.end_claims([each for each in tracked.absent() if not self._stays(each, peers)])
@@ -107,10 +107,14 @@ class Lifetimes:
                 self._tracked.note_former(peer)
         return [x._replace(content=x.content._replace(claimed=False)) if x in ended else x for x in now]
 
-    def _moves(self, record: Record) -> bool:
-        """The boot cannot wait for the store, so the claim on a disk that it uses always lasts."""
+    def _moves(self, record: Record, *, has_stack: bool) -> bool:
+        """The boot cannot wait for the store, so the claim on a disk that it uses always lasts.
+
+        The hold leaves a private disk alone, so the boot starts its stack unless a manager does that.
+        """
         signs, lun = self._signs.found, record.lun
-        may_move = bool(record.former) or lun in signs.managed or (self._has_pods and lun not in signs.stacked)
+        has_moved = bool(record.former) and not has_stack
+        may_move = has_moved or lun in signs.managed or (self._has_pods and lun not in signs.stacked)
         return may_move and not (record.lines or lun in signs.booted)
 
     def _with_signs(self, record: Record) -> Record:

@@ -40,6 +40,7 @@ class Tracked:
     is_due: bool = True
     has_failed: bool = False
     left_out: bool = False
+    has_stack: bool = False  # as in ``Fingerprint``
     touched: bool = False  # this node has used it since the last reading began
     written: int | None = None  # sectors, when the last reading began
     read_s: float = -math.inf
@@ -181,7 +182,7 @@ class TrackedDisks:
         each.is_read = True
         if found is None:
             return
-        each.left_out = found.left_out or disk.record.below_drbd
+        each.left_out, each.has_stack = found.left_out or disk.record.below_drbd, found.has_stack
         if each.left_out:
             disk.record = Record(disk.record.id, each.own.lun, each.own.place, below_drbd=disk.record.below_drbd)
             return
