@@ -2,12 +2,16 @@
 """A disk without an identity stays protected and moves: while it is unread, under the hold, and with Pacemaker."""
 
 import asyncio
+import time
 
 import pytest
-from lab_site import ask, check, end, restart
+from lab_site import TTL_S, ask, check, end, restart
 from test_contents import SETTLE_S, Disk, attach, mount
-from test_contents_at_boot import fence, visit
+from test_contents_at_boot import fence, forgive, visit
 
+from enforcer.cluster.manager.pacemaker_configuration import STORED
+from enforcer.cluster.view import Fencing, Health, Opinion, Quorum, Stance
+from enforcer.daemon import assembly
 from enforcer.daemon.contents.own_disks import OwnDisks
 from tools.rig import labels
 from tools.rig.labels import Volume
@@ -72,5 +76,56 @@ def test_a_fencing_frees_no_moved_disk_with_a_stack_that_the_next_boot_would_wri
         if type(disk) is not Disk:
             ask(two, "node-retire", node=one.name)
             assert mount(site, 1, there).began
+
+    check(story)
+
+
+CIB = """<cib><configuration><resources><primitive id="vg" class="ocf" provider="heartbeat" type="LVM-activate">
+<instance_attributes><nvpair name="vgname" value="vg"/><nvpair name="vg_access_mode" value="system_id"/>
+</instance_attributes></primitive></resources></configuration></cib>"""
+
+
+class Manager:
+    """A cluster manager that objects to nothing, and tells of the fencings in ``done``."""
+
+    name = "manager"
+
+    def __init__(self):
+        self.done = []
+
+    async def close(self):
+        pass
+
+    async def quorum(self):
+        return Quorum.HELD
+
+    async def health(self):
+        return Health(Quorum.HELD, "")
+
+    async def opinion(self, use):
+        return Opinion(Stance.VOUCHES, "", is_for_agent=True)
+
+    async def fencings(self):
+        return (*self.done,)
+
+
+@pytest.mark.parametrize("later_s", [0, 1, 2, 3, 4])
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_the_start_that_follows_a_fencing_by_pacemaker_gets_the_disk(monkeypatch, is_shared, later_s):
+    manager = Manager()
+    monkeypatch.setattr(assembly, "make_view", lambda *_: manager)
+
+    def story(site):
+        forgive("warning")  # of a fenced node whose session has not ended yet
+        (one, two), lun = site.nodes, Pool()
+        for node in site.nodes:
+            node.boot.kernel.machine.write(STORED, CIB)
+        here, there = attach(one, lun), is_shared and attach(two, lun)
+        assert mount(site, 0, here).began
+        sleep(3 * SETTLE_S + later_s)  # the daemon asks for fencings every 5 s
+        one.power_off()
+        sleep(TTL_S / 2)
+        manager.done.append(Fencing(one.name, "1", done=True, at_s=time.time()))
+        assert mount(site, 1, there or attach(two, lun)).began
 
     check(story)

@@ -87,6 +87,12 @@ class ManagerFencings:
         others = {h.lease.holder.node for h in blocking} - {self._node}
         return bool(others) and not isinstance(self._view, NoCluster) and bool(await self.look() & others)
 
+    async def has_fenced(self, node: str) -> bool:
+        """Ask the manager now, and tell whether a boot of this node that is still in the way is recorded as fenced."""
+        if not isinstance(self._view, NoCluster):
+            await self.look()
+        return any(boot.over for (name, _), boot in self._boots.items() if name == node)
+
     def explain(self, denied: Denied) -> Denied:
         """Say so if somebody in the way was fenced and may run on all the same."""
         for held in denied.blocking:

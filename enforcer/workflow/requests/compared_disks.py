@@ -18,6 +18,7 @@ from enforcer.model.resource import Device
 from enforcer.policy.engine import decide
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.leasing.manager_fencings import ManagerFencings
 from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.requests.request import GO_ON, Request, Stage
 
@@ -53,21 +54,32 @@ class Doubts(Protocol):
 class ComparedDisks:
     """It permits nothing: the policy decides afterwards."""
 
-    def __init__(self, devices: Devices, policy: CurrentPolicy, store: StoreState, doubts: Doubts | None) -> None:
+    def __init__(
+        self,
+        devices: Devices,
+        policy: CurrentPolicy,
+        store: StoreState,
+        fencings: ManagerFencings,
+        doubts: Doubts | None,
+    ) -> None:
         """``doubts`` is None on a node that compares nothing."""
         self._devices, self._policy, self._store, self._doubts = devices, policy, store, doubts
+        self._fencings = fencings
 
     async def wait(self, find_again: Stage, request: Request) -> Verdict | None:
         """Wait for the verdict on each disk, and refuse if none comes. A disk may have another name afterwards."""
         found = request.found
         if self._doubts is None or request.entry.op is abi.Op.LOOP or found.device is None:
             return GO_ON
-        asks_ns, devices = 0, (found.device, *found.others)
+        asks_ns, devices, fenced = 0, (found.device, *found.others), set[str]()
         while doubt := await self._doubt(self._doubts, devices):
             now_ns = boot_ns()
             is_late = now_ns >= request.deadline_ns - _ANSWER_NS
             has_asked = now_ns >= request.asked_ns + 2 * _AGAIN_NS  # a store or a node may just have come back
-            if is_late or (has_asked and (doubt.is_silent or (self._store.trouble and not doubt.is_unread))):
+            is_silent = doubt.is_silent and doubt.node not in fenced
+            if is_silent and has_asked and not is_late and await self._fencings.has_fenced(doubt.node):
+                fenced.add(doubt.node)  # the next round may end its claim, and Pacemaker repeats no failed start
+            elif is_late or (has_asked and (is_silent or (self._store.trouble and not doubt.is_unread))):
                 return self._refuse(request, found.device, doubt)
             if now_ns >= asks_ns:
                 self._store.hurry()
