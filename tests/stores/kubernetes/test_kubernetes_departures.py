@@ -18,6 +18,7 @@ from enforcer.cluster.kubernetes import rebuild, ring
 from enforcer.cluster.kubernetes._departures import Departures
 from enforcer.model import node_state
 from enforcer.model.deadlines import ROUND_S
+from enforcer.model.disk_content import Content
 from enforcer.model.disk_facts import ANY_LUN, Published, UnleasedUse
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.findings import Severity
@@ -129,6 +130,24 @@ def test_a_short_taint_counts_long_after_the_loss_of_a_node_that_only_sees_a_dis
         c.taint("dead")
         await time.passes(ROUND_S)
         assert bool(await stays.store.fences()) == is_watched
+
+    play(kubernetes, scenario)
+
+
+@pytest.mark.parametrize(("claimed", "of_boot"), [(True, True), (True, False), (False, True)])
+def test_a_short_taint_counts_long_after_the_loss_of_a_node_if_that_ends_a_claim_on_a_nameless_disk(
+    kubernetes, time, claimed, of_boot
+):
+    async def scenario(c):
+        stays = await joined(c, "stays")
+        contents = frozenset({Content("c41d", "9b1f", "3fa8", claimed=claimed, of_boot=of_boot).entry()})
+        await joined(c, "dead", "root", uses=system_on("root"), contents=contents)
+        time.run(stays)
+        for _ in range(2):
+            await watch_for(time, 900)
+        c.taint("dead")
+        await time.passes(ROUND_S)
+        assert bool(await stays.store.fences()) == (claimed and of_boot)
 
     play(kubernetes, scenario)
 
