@@ -2,13 +2,17 @@
 """A disk without an identity stays protected and moves: while it is unread, under the hold, and with Pacemaker."""
 
 import asyncio
+import contextlib
 import time
 
 import pytest
-from lab_site import TTL_S, ask, check, end, restart
-from test_contents import SETTLE_S, Disk, attach, mount
-from test_contents_at_boot import fence, forgive, visit
+from lab_site import TTL_S, ask, away, check, end, restart
+from test_contents import SETTLE_S, Disk, attach, mount, shared
+from test_contents_at_boot import boot_with, fence, forgive, visit
 
+from enforcer._hold import switch
+from enforcer._hold.listing import SCRIPT
+from enforcer._next_boot import note
 from enforcer.cluster.manager.pacemaker_configuration import STORED
 from enforcer.cluster.view import Fencing, Health, Opinion, Quorum, Stance
 from enforcer.daemon import assembly
@@ -127,5 +131,54 @@ def test_the_start_that_follows_a_fencing_by_pacemaker_gets_the_disk(monkeypatch
         sleep(TTL_S / 2)
         manager.done.append(Fencing(one.name, "1", done=True, at_s=time.time()))
         assert mount(site, 1, there or attach(two, lun)).began
+
+    check(story)
+
+
+UDEV = {"run/udev/control": "", SCRIPT: "", "proc/cmdline": "ro\n"}
+
+
+@pytest.fixture
+def hold(monkeypatch):
+    """The simulation cannot lock a directory."""
+    monkeypatch.setattr(switch, "_locked", lambda _: contextlib.nullcontext())
+
+
+def boot_with_udev(node, luns):
+    """Keep /etc, which has the files of the hold."""
+    root = node.boot.host.root
+    kept = {str(each.relative_to(root)): each.read_text() for each in root.glob("etc/**/*") if each.is_file()}
+    return boot_with(node, luns, files=UDEV | kept)
+
+
+def test_a_plain_line_on_a_disk_with_a_content_name_waits_for_its_lease_at_each_boot(hold):
+    def story(site):
+        two, lun = site.nodes[1], Disk()
+        two.boot.kernel.machine.write("etc/fstab", "/dev/vdb /data ext4 defaults 0 2\n")
+        boot_with_udev(two, {})
+        shared(site, lun)
+        for luns in ({1: lun}, {}):
+            boot_with_udev(two, luns)
+            sleep(SETTLE_S)
+            assert '"/dev/vdb": "leased"' in (two.boot.host.root / note.FILE).read_text()
+
+    check(story)
+
+
+@pytest.mark.parametrize("how", ["unread in another slot", "new while the store is away"])
+def test_the_note_calls_no_line_local_before_its_disk_is_compared(monkeypatch, hold, how):
+    def story(site):
+        (one, two), lun = site.nodes, Disk()
+        two.boot.kernel.machine.write("etc/fstab", "/dev/vdc /data ext4 defaults 0 2\n")
+        boot_with_udev(two, {})
+        assert mount(site, 0, attach(one, lun)).began
+        if "unread" in how:
+            attach(two, lun)
+            sleep(SETTLE_S)
+            read_slowly(monkeypatch, two)
+        with away(two):
+            boot_with_udev(two, {2: lun})
+            sleep(SETTLE_S / 2)
+            assert '"/dev/vdc": "local"' not in (two.boot.host.root / note.FILE).read_text()
 
     check(story)

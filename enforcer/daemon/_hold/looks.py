@@ -54,7 +54,10 @@ class Node:
         pending = {dev: each for dev, each in devices.items() if each.facts.may_prove_private}
         held = plan.memory_from(layers.stored(self.root)).held_luns() if pending else set()
         new = ((dev, x) for dev, x in pending.items() if held.isdisjoint(each.lun for each in x.device.resources))
-        hoped = {dev: Seen(x.device, replace(x.facts, unproven=False, uncompared=x.facts.contested)) for dev, x in new}
+        hoped = {
+            dev: Seen(x.device, replace(x.facts, unproven=False, pending=True, uncompared=x.facts.contested))
+            for dev, x in new
+        }
         return {**devices, **hoped}
 
 
