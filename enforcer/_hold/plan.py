@@ -16,6 +16,7 @@ from enforcer._hold.listing import Listing, Place, Verdict, dashed, pattern
 from enforcer._hold.members import Kind
 from enforcer._hold.survey import Stack, Survey, as_device
 from enforcer._next_boot.layers import VOLUME
+from enforcer.model.disk_content import is_content_name
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.policy.engine import Facts
 from enforcer.policy.rules import can_refuse
@@ -39,7 +40,7 @@ class Disk:
 class Memory(NamedTuple):
     """The shares of the list that outlast the absence of a device."""
 
-    disks: Mapping[str, Disk]  # by the key of the whole disk
+    disks: Mapping[str, Disk]  # by the key of the whole disk, or else by its content name
     own: Mapping[str, Listing]  # by the path of a device that the system needs
 
     def held_luns(self) -> set[str]:
@@ -93,8 +94,8 @@ class Plan:
         system = joined([*own.values(), self._of_system(survey.exempt), Listing(tuple(sorted(unheld)))])
         on_disk: dict[str, list[Device]] = {}
         for device in survey.on_disks:
-            if key := survey.keys[device.dev]:
-                on_disk.setdefault(_whole(key), []).append(device)
+            if key := self._key(device.dev):
+                on_disk.setdefault(key, []).append(device)
         disks = {key: self._present(key, devices) for key, devices in on_disk.items()}
         # Another node may have had a new disk for long, so only the store can prove that it is local.
         self.unproven = {key for key, x in disks.items() if x.lun in new and key not in before.disks and _is_free(x)}
@@ -124,6 +125,12 @@ class Plan:
             return None
         return all(self.listing.verdict(place) is FREE for place in places)
 
+    def _key(self, dev: DevNum) -> str:
+        """Name the memory of a device's disk. The script knows no content name, so only UUIDs hold such a disk."""
+        survey = self._survey
+        names = (each.lun for each in survey.devices[dev].device.resources if is_content_name(each.lun))
+        return (_whole(survey.keys[dev]) or next(names, "")) if dev in survey.keys else ""
+
     def _awaits_claim(self, device: Device) -> bool:
         survey, facts = self._survey, self._survey.devices[device.dev].facts
         waits = facts.may_prove_private and device.dev not in survey.exempt
@@ -151,6 +158,8 @@ class Plan:
 
     def _present(self, key: str, devices: list[Device]) -> Disk:
         """The verdict for a whole disk also covers the partitions that another node may add."""
+        if is_content_name(key):
+            return Disk(key, (), (), Listing())
         whole = min(devices, key=lambda device: device.start or 0)
         default = HOLD if self._survey.enforces(*self._survey.devices[whole.dev]) else FREE
         wanted = {self._survey.keys[device.dev]: HOLD for device in devices}
@@ -176,6 +185,8 @@ class Plan:
         device = Device(DevNum(0, 0), "", (ResourceId(disk.lun),), disk.names, attached_by=transport)
         default = HOLD if self._survey.enforces(device, facts) else FREE
         is_unclaimed = default is HOLD and not self._survey.enforces(device, replace(facts, unproven=False))
+        if is_content_name(key):
+            return disk if default is HOLD and not self._is_back(disk) else replace(disk, entries=Listing())
         if is_unclaimed and (_is_free(disk) or not (disk.volume_names or _of_content(disk.entries).rules)):
             return replace(disk, entries=Listing())  # it returns as a new disk, which starts once it is private
         has_volumes = disk.volume_names and self._survey.enforces(replace(device, aliases=disk.volume_names), facts)
@@ -184,13 +195,20 @@ class Plan:
         kept = tuple(rule for rule in disk.entries.rules if not rule.endswith("/*/*"))
         return replace(disk, entries=replace(disk.entries, rules=(*kept, *self._default(key, default)), private=()))
 
+    def _is_back(self, disk: Disk) -> bool:
+        """Tell whether a disk is here without its content name. Its present verdict then decides."""
+        survey = self._survey
+        judged = (each for each in survey.on_disks if not survey.devices[each.dev].facts.may_prove_private)
+        uuids = (udev.record(survey.root, each.dev).properties.get("ID_FS_UUID_ENC", "") for each in judged)
+        return any(disk.entries.by_rule(Place(uuid=uuid)) for uuid in uuids)
+
     def _add_stacks(self, disks: dict[str, Disk]) -> list[Listing]:
         """Give the disks the entries of their stacks, and return all of those."""
         found = []
         for stack in self._survey.stacks:
             found.append(entries := self._of_stack(stack))
             for dev in stack.members:
-                if (key := _whole(self._survey.keys.get(dev, ""))) in disks and entries.rules:
+                if (key := self._key(dev)) in disks and entries.rules:
                     device = self._survey.devices[dev].device
                     names = (as_device(device, stack.name, each).aliases for each in stack.enforced)
                     disks[key] = _with(disks[key], entries, next(names, ()))

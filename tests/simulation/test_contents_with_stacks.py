@@ -10,15 +10,15 @@ from lab_site import TTL_S, ask, away, check, end, restart
 from test_contents import SETTLE_S, Disk, attach, mount, shared
 from test_contents_at_boot import boot_with, fence, forgive, visit
 
-from enforcer._hold import switch
-from enforcer._hold.listing import SCRIPT
+from enforcer._hold import listing, switch
+from enforcer._hold.listing import LIST, SCRIPT, Place, Verdict, dashed
 from enforcer._next_boot import note
 from enforcer.cluster.manager.pacemaker_configuration import STORED
 from enforcer.cluster.view import Fencing, Health, Opinion, Quorum, Stance
 from enforcer.daemon import assembly
 from enforcer.daemon.contents.own_disks import OwnDisks
 from tools.rig import labels
-from tools.rig.labels import Volume
+from tools.rig.labels import Volume, lvm_id
 from tools.simulation.scheduler import sleep
 
 
@@ -180,5 +180,65 @@ def test_the_note_calls_no_line_local_before_its_disk_is_compared(monkeypatch, h
             boot_with_udev(two, {2: lun})
             sleep(SETTLE_S / 2)
             assert '"/dev/vdc": "local"' not in (two.boot.host.root / note.FILE).read_text()
+
+    check(story)
+
+
+def holds_pool(node):
+    listed = listing.parse((node.boot.host.root / LIST).read_text())
+    return listed.verdict(Place(uuid=dashed(lvm_id("pv")))) is Verdict.HOLD
+
+
+def tell_udev(node, slot):
+    node.boot.kernel.machine.write(f"run/udev/data/b254:{16 * slot}", f"E:ID_FS_UUID_ENC={dashed(lvm_id('pv'))}\n")
+
+
+def standby_with_pool(site):
+    """Return the standby, the shared LUN, and the standby's disk."""
+    two, lun = site.nodes[1], Pool()
+    boot_with_udev(two, {})
+    tell_udev(two, 1)
+    _, there = shared(site, lun)
+    sleep(SETTLE_S)
+    assert holds_pool(two)
+    return two, lun, there
+
+
+@pytest.mark.parametrize("how", ["unplugged", "missing at a boot", "unread in another slot"])
+def test_the_pool_on_a_disk_with_a_content_name_stays_held_while_that_is(monkeypatch, hold, how):
+    def story(site):
+        two, lun, there = standby_with_pool(site)
+        if how == "unplugged":
+            two.boot.kernel.block.remove(there)
+        else:
+            read_slowly(monkeypatch, two)
+            boot_with_udev(two, {2: lun} if "unread" in how else {})
+            tell_udev(two, 2)
+        for _ in range(2 * SETTLE_S):
+            sleep(1)
+            ask(two, "status")
+            assert holds_pool(two)
+
+    check(story)
+
+
+@pytest.mark.parametrize("how", ["retired", "retired while it is absent", "formatted"])
+def test_the_hold_forgets_the_pool_of_a_disk_that_is_private_again_or_formatted(hold, how):
+    def story(site):
+        one, (two, lun, there) = site.nodes[0], standby_with_pool(site)
+        if "absent" in how:
+            two.boot.kernel.block.remove(there)
+        if how == "formatted":
+            lun.labels = Disk().labels
+        else:
+            one.power_off()
+            sleep(2 * TTL_S)
+            ask(two, "node-retire", node=one.name)
+        if "absent" in how:
+            attach(two, lun)
+            tell_udev(two, 1)
+        sleep(2 * SETTLE_S)
+        ask(two, "status")
+        assert not holds_pool(two)
 
     check(story)
