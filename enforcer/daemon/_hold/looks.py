@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Mapping, Set
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
@@ -125,10 +125,6 @@ class Look:
         self.listing = replace(self.plan.listing, whole=(*node.whole, *self.managed), early=early)
         self.exposure = Exposure(survey, node.run_dir)
         self._layers = Lines(survey, self.listing, self.exposure.real_root.md.uuids)
-
-    def layers_of(self, paths: Iterable[str]) -> layers.ByDevice:
-        """Find the held layers below these devices."""
-        return self._layers.layers(paths, {})
 
     def held_disks(self) -> set[str]:
         """Name the LUNs of this node that are held, as a whole or in part."""
