@@ -22,6 +22,7 @@ from enforcer.settings import Settings
 if TYPE_CHECKING:
     from enforcer.cluster.etcd.visit import Members, Visit
 
+_LEASE = 'write multi_attached = "lease" into [defaults] on all nodes'
 _DOCTOR = "enforcer doctor"
 
 
@@ -110,7 +111,7 @@ def kept_policy(policy: Policy) -> Iterator[str]:
     if policy.all_audit:
         return
     if not policy.rules and policy.defaults.multi_attached is not MultiAttached.LEASE:
-        yield "the policy has no rule, so its [defaults] decide on shared LUNs; for rules: enforcer policy generate"
+        yield f"the policy has no rule, so its [defaults] decide on shared LUNs; to lease them, {_LEASE}"
     elif enforcing := [rule.id for rule in policy.rules if rule.mode is RuleMode.ENFORCE]:
         yield f"these rules enforce from the start: {some(enforcing, 8)}"
 
@@ -125,7 +126,7 @@ def luns_have_rules(policy: Policy, members: Members | None, node: str, devices:
         for lun in (resource.lun for resource in device.resources):
             luns[lun] = luns.get(lun, False) or is_named
     bare = sorted(lun for lun, is_named in luns.items() if not is_named)
-    remedy = "give each a rule; to print them: enforcer policy generate --new"
+    remedy = f"{_LEASE}, or give each a rule; to print those: enforcer policy generate --new"
     known = members.luns if members else {}
     if node not in known and (shared := [lun for lun in bare if any(lun in seen for seen in known.values())]):
         raise BadConfiguration(

@@ -22,9 +22,11 @@ from enforcer.model.escape import for_terminal
 _OF_ETCD = ("cluster", "new", "ca", "cert", "key", "server_name", "username", "password_file", "dry_run")
 _VENV = "python3 -m venv /opt/mount-enforcer, and install it there"
 _WHILE_OFF = "Nothing was started, and the gate is switched off. Before you go on: {}"
-_NEXT = f"""Nothing was started. With etcd, go on with:
+_NEXT = f"""Nothing was started. One of these commands protects this node:
   enforcer setup --etcd URL... --cluster NAME
-Otherwise edit /etc/enforcer/enforcer.toml, write a policy, and then:
+  enforcer setup --pair DISK --host-id N --reserve WWN
+  enforcer setup --kubernetes
+For another store, write settings and policy (docs/installing.md), and then:
   enforcer doctor --strict
   systemctl enable --now enforcerd
 After an upgrade:
