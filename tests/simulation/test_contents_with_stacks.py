@@ -19,7 +19,7 @@ from enforcer.daemon import assembly
 from enforcer.daemon.contents.own_disks import OwnDisks
 from tools.rig import labels
 from tools.rig.labels import Volume, lvm_id
-from tools.simulation.scheduler import sleep
+from tools.simulation.scheduler import sleep, until
 
 
 def read_slowly(monkeypatch, node):
@@ -240,5 +240,21 @@ def test_the_hold_forgets_the_pool_of_a_disk_that_is_private_again_or_formatted(
         sleep(2 * SETTLE_S)
         ask(two, "status")
         assert not holds_pool(two)
+
+    check(story)
+
+
+@pytest.mark.parametrize("later_s", [0, 1, 2])
+def test_a_disk_that_is_detached_just_before_a_clean_shutdown_is_free_without_a_fencing(later_s):
+    def story(site):
+        (one, two), lun = site.nodes, Disk()
+        end(mount(site, 0, here := attach(one, lun)))
+        sleep(SETTLE_S + later_s)
+        one.boot.kernel.block.remove(here)
+        sleep(0.1)
+        one.boot.terminate()
+        assert until(lambda: "daemon" not in one.boot.running, 5, every_s=0.01)
+        one.power_off()
+        assert mount(site, 1, attach(two, lun)).began
 
     check(story)

@@ -73,6 +73,13 @@ class Comparer:
         await self._tracked.read([each for each in self._tracked.all.values() if not each.is_read])
         await self._apply()
 
+    async def has_lost_a_disk(self) -> bool:
+        """Tell whether a disk has left since the last round, and take it out of the file."""
+        before = {*self._tracked.all}
+        await self._tracked.look()
+        await self._write_soon()
+        return not before.issubset(self._tracked.all)
+
     def hear(self, event: KernelEvent) -> None:
         """Note the uses of this node. After one, a disk may have other UUIDs."""
         each = self._tracked.note_use(event.dev) if event.kind in (EventKind.USE_BEGIN, EventKind.USE_END) else None

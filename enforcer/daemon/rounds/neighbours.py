@@ -62,6 +62,8 @@ class Compares(Protocol):
 
     async def refresh(self) -> None: ...
 
+    async def has_lost_a_disk(self) -> bool: ...
+
     def listed(self, mine: Published) -> Published: ...
 
     def added_to(self, mine: Published) -> Published: ...
@@ -188,6 +190,13 @@ class Neighbours:
         if self._own_uses is not None and self._own_uses.has_data():
             with contextlib.suppress(EnforcerError, OSError):
                 async with asyncio.timeout(_WITHDRAW_S):
+                    await self.publish(same_round=True)
+
+    async def withdraw_claims(self) -> None:
+        """Tell at the stop of a disk that has just left. No fencing follows a shutdown, so its claim would stay."""
+        with contextlib.suppress(EnforcerError, OSError):
+            async with asyncio.timeout(_WITHDRAW_S):
+                if self._comparer and await self._comparer.has_lost_a_disk():
                     await self.publish(same_round=True)
 
     def publish_again(self) -> None:

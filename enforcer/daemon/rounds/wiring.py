@@ -138,7 +138,7 @@ def wire(
         on_look=(partial(own_uses.inherit, me.boot_id), *(each.choose for each in (comparer, claimant) if each)),
         on_kernel_event=(*attribute.on_kernel_event, *([comparer.hear] if comparer else [])),
         loops=(*attribute.loops, *absent.loops),
-        on_stop=(neighbours.withdraw_uses, *attribute.on_stop),
+        on_stop=(neighbours.withdraw_uses, neighbours.withdraw_claims, *attribute.on_stop),
         # With CSI only the holder sees a disk, so in Kubernetes no missing report proves that it is local.
         on_leases=(nodes.hear, *absent.on_leases, *(() if isinstance(store, TellsNearby) else (local.hear,))),
     )
