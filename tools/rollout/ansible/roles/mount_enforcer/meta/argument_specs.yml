@@ -79,11 +79,11 @@ argument_specs:
         type: raw
         default: []
       mount_enforcer_add_luns:
-        description: Whether shared LUNs without a rule get a generated one. It has no effect with mount_enforcer_policy.
+        description: Whether shared LUNs without a rule get a generated one, which the policy of set-up does not need. It has no effect with mount_enforcer_policy.
         type: raw
         default: false
       mount_enforcer_fstab:
-        description: Whether x-enforcer is added to the lines of fstab and crypttab that use a guarded disk at boot.
+        description: Whether to list the lines of fstab and crypttab that cannot wait for a lease. Only a package before 0.7.0 adds x-enforcer to the others.
         type: raw
         default: false
       mount_enforcer_hold:

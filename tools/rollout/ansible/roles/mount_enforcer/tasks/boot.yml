@@ -15,7 +15,7 @@
 
 - name: Require that the node still boots
   ansible.builtin.debug:
-    msg: "{{ item.severity }}: {{ item.message }}; {{ item.remedy }}{{ '' if _mount_enforcer_given.fstab else '; see mount_enforcer_fstab' }}"
+    msg: "{{ item.severity }}: {{ item.message }}; {{ item.remedy }}"
   # Older packages lack the key.
   loop: "{{ (_mount_enforcer_boot.stdout | from_json).boot | default([]) | rejectattr('accepted') | list }}"
   loop_control:

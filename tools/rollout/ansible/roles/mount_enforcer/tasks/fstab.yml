@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 ---
-- name: Add x-enforcer, as mount_enforcer_fstab asks
+# Only a package before 0.7.0 edits a file, and tells of changed lines and of services.
+- name: Run enforcer setup --fstab, as mount_enforcer_fstab asks
   ansible.builtin.command:
     argv: >-
       {{ [_mount_enforcer_program, 'setup', '--fstab', '--dry-run' if ansible_check_mode else '--yes', '--json']
