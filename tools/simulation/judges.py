@@ -36,6 +36,7 @@ class Judges:
         self._etcd = etcd
         self._lapsed: set[str] = set()  # see messages.LAPSE
         self._sessions: set[str] = set()
+        self._ever_in_session: set[str] = set()
         self._unreserved: set[tuple[str, str, str]] = set()  # such leases, if a warning came before them
         self._promises = Promises(etcd, setup.ttl_s, luns)
         self._beliefs = Beliefs()
@@ -106,6 +107,7 @@ class Judges:
     def _follow_sessions(self, leases: Mapping[str, Json]) -> None:
         before = self._sessions
         self._sessions = {each["boot_id"] for each in self._etcd.records("node/").values()}
+        self._ever_in_session |= self._sessions
         members = (member for roster in self._etcd.records("roster/").values() for member in roster["members"])
         holders = {each["boot_id"] for each in (*leases.values(), *members)}
         self._lapsed |= holders - self._sessions
@@ -188,6 +190,9 @@ class Judges:
         newest = max(each.lun.events for each in members if each.lun)
         for disk in (each for each in refused if each.lun and each.lun.events > newest):
             world.wrong("old-half", f"{kernel.boot_id} starts an outdated half, because it was refused {disk.name}")
+
+    def has_had_session(self, boot_id: str) -> bool:
+        return boot_id in self._ever_in_session
 
     def evicted(self, kernel: Kernel, how: str) -> None:
         if kernel.boot_id not in self._lapsed:

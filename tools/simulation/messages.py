@@ -82,6 +82,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "the store does not know our lease|this boot of .* was confirmed fenced": (LAPSE,),
     "this node may still be registered there": (*_STORE, *_DISKS),
     "^IN USE WITHOUT A LEASE": ("older-use", LAPSE),
+    "^IN USE WITHOUT A LEASE: vd. is in use here, and the lease store": _STORE,  # the use has begun under a claim
     "^IN USE ON TWO NODES": (ANYWHERE + OUSTED,),
     " is outdated: it ran here without a lease": (OUSTED,),
     "^over: ": ("older-use", ANYWHERE + LAPSE, ANYWHERE + OUSTED),

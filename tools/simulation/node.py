@@ -127,7 +127,8 @@ class Node:
         return f"\n[fencing]\non_demand = {str(self.setup.agents == 'on-demand').lower()}\n{tables}"
 
     def _switched_off(self) -> None:
-        self.judges.evicted(self.boot.kernel, "a fence agent switches it off")
+        if self.judges.has_had_session(self.boot.id):  # before that, nobody can know of a reboot
+            self.judges.evicted(self.boot.kernel, "a fence agent switches it off")
         self.judges.switched_off.add(self.boot.id)
         self.power_off()
 
