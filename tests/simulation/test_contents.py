@@ -3,7 +3,6 @@
 
 import asyncio
 import errno
-import itertools
 import os
 import random
 import struct
@@ -18,42 +17,13 @@ from tools.simulation.conditions import Fault
 from tools.simulation.play import READY_S
 from tools.simulation.scheduler import sleep, until, world
 from tools.simulation.steps import Step
-from tools.simulation.storage import Lun
+from tools.simulation.storage import TemplateLun
 from tools.simulation.uses import Use
 
 RULE = '[[rule]]\nid = "own"\nmode = "off"\non = ["mount", "write-open"]\nmatch = { device = ["/dev/vdb"] }\n'
 SETTLE_S = 15
 SEEDS = range(int(os.environ.get("CONTENT_SEEDS", 2)))
 KINDS = ("ext4", "xfs", "btrfs", "lvm")
-
-
-class Disk(Lun):
-    """A LUN made from a template. Its filesystem changes only where the real one does."""
-
-    def __init__(self, number=7, kind="ext4", uuid=b"template"):
-        super().__init__(number)
-        self.kind, self._changes = kind, itertools.count(1000 * number)
-        self.format(uuid)
-
-    def format(self, uuid):
-        self.uuid = uuid
-        self.labels = self._content(0) if uuid else {}
-
-    def write(self):
-        self.labels = self._content(next(self._changes))
-
-    def mark_ext4(self, start, *, mounted):
-        if self.uuid and self.kind != "btrfs":
-            self.write()
-
-    def _content(self, change):
-        ext4 = labels.ext4_head(self.uuid, mounted_s=change)
-        return {
-            "ext4": {0: ext4},
-            "xfs": {0: labels.xfs_head(self.uuid), labels.XFS_LOG_AT: labels.xfs_log(1 + change % 100, change)},
-            "btrfs": {labels.BTRFS_AT: labels.btrfs_label(self.uuid, 1, generation=change)},
-            "lvm": {0: labels.lvm_head({0: 0}), labels.FIRST * 512: ext4},
-        }[self.kind]
 
 
 def attach(node, lun, slot=1, serial=""):
@@ -131,7 +101,7 @@ def set_policy(node, text):
 @pytest.mark.parametrize("kind", ["btrfs", "lvm"])
 def test_two_nodes_with_one_nameless_disk_never_both_mount_it_and_it_moves(kind):
     def story(site):
-        here, there = shared(site, Disk(kind=kind))
+        here, there = shared(site, TemplateLun(kind=kind))
         moves(site, here, there)
         assert [findings(node) for node in site.nodes] == [{}, {}]
         one = site.nodes[0]
@@ -146,7 +116,7 @@ def test_two_nodes_with_one_nameless_disk_never_both_mount_it_and_it_moves(kind)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_of_nodes_that_get_a_nameless_disk_and_mount_it_exactly_one_does(seed):
     def story(site):
-        dice, lun, disks, uses = random.Random(seed), Disk(), {}, {}
+        dice, lun, disks, uses = random.Random(seed), TemplateLun(), {}, {}
 
         def come(number):
             sleep(dice.choice([0, 0.01, 1, 4]) * dice.random())
@@ -171,7 +141,7 @@ def test_nodes_that_get_copies_and_mount_them_all_do(seed):
 
         def come(number):
             sleep(dice.choice([0, 0.01, 1, 4]) * dice.random())
-            disk = attach(site.nodes[number], Disk(7 + number))
+            disk = attach(site.nodes[number], TemplateLun(7 + number))
             sleep(dice.choice([0, 0.01, 1, 4]) * dice.random())
             uses.append(mount(site, number, disk))
 
@@ -186,7 +156,7 @@ def test_nodes_that_get_copies_and_mount_them_all_do(seed):
 def test_one_disk_under_two_names_moves(serial, default):
     def story(site):
         only_defaults(site, default)
-        lun = Disk()
+        lun = TemplateLun()
         here = attach_by_wwn(site.nodes[0], lun)
         first = mount(site, 0, here)
         there = attach(site.nodes[1], lun, serial=serial)
@@ -200,7 +170,7 @@ def test_one_disk_under_two_names_moves(serial, default):
 def test_a_guest_shares_a_disk_with_two_servers_that_know_its_wwn():
     def story(site):
         only_defaults(site, "lease")
-        lun = Disk()
+        lun = TemplateLun()
         disks = [attach_by_wwn(node, lun) for node in site.nodes[:2]]
         use = mount(site, 0, disks[0])
         disks.append(attach(site.nodes[2], lun))
@@ -216,7 +186,7 @@ def test_a_guest_shares_a_disk_with_two_servers_that_know_its_wwn():
 @pytest.mark.parametrize("attribute", ["ro", "removable"])
 def test_a_read_only_or_removable_disk_is_open_without_the_store(attribute):
     def story(site):
-        lun, block = Disk(), site.nodes[0].boot.kernel.block
+        lun, block = TemplateLun(), site.nodes[0].boot.kernel.block
         with away(site.nodes[0]):
             sleep(2 * READY_S)
             disk = block.add_virtio(lun, "node-0", **{attribute: "1\n"})
@@ -233,10 +203,10 @@ def test_a_read_only_or_removable_disk_is_open_without_the_store(attribute):
 def test_a_default_that_does_not_enforce_refuses_no_nameless_disk(default):
     def story(site):
         only_defaults(site, default)
-        here, _ = shared(site, Disk())
+        here, _ = shared(site, TemplateLun())
         with away(site.nodes[0]):
             sleep(2 * READY_S)
-            new = attach(site.nodes[0], Disk(8, uuid=b"new"), slot=2)
+            new = attach(site.nodes[0], TemplateLun(8, uuid=b"new"), slot=2)
             assert mount(site, 0, here).began and mount(site, 0, new).began
 
     check(story)
@@ -244,7 +214,7 @@ def test_a_default_that_does_not_enforce_refuses_no_nameless_disk(default):
 
 def test_a_private_nameless_disk_mounts_at_once_without_a_lease_and_at_boot_without_the_store():
     def story(site):
-        one, lun, began = site.nodes[0], Disk(), world.now
+        one, lun, began = site.nodes[0], TemplateLun(), world.now
         assert mount(site, 0, attach(one, lun)).began and world.now < began + 1 and leases(one) == []
         sleep(READY_S)
         with away(one):
@@ -258,7 +228,7 @@ def test_a_nameless_disk_that_comes_while_the_store_is_away_is_refused_with_a_wa
         one = site.nodes[0]
         with away(one):
             sleep(2 * READY_S)
-            disk = attach(one, Disk())
+            disk = attach(one, TemplateLun())
             assert "only the lease store can tell" in (refused := refusal(site, 0, disk))["reason"]
             assert 'mode = "off"' in refused["remedy"]
             set_policy(one, RULE)
@@ -271,7 +241,7 @@ def test_at_the_upgrade_a_nameless_disk_stays_open_without_the_store():
     def story(site):
         one = site.nodes[0]
         with away(one):
-            disk = attach(one, Disk())
+            disk = attach(one, TemplateLun())
             (one.place / "state/contents.json").unlink()
             restart(site)
             assert mount(site, 0, disk).began
@@ -282,11 +252,11 @@ def test_at_the_upgrade_a_nameless_disk_stays_open_without_the_store():
 @pytest.mark.parametrize("is_copy", [False, True])
 def test_nothing_is_decided_while_the_holder_misses_the_store(is_copy):
     def story(site):
-        (one, two), lun = site.nodes, Disk()
+        (one, two), lun = site.nodes, TemplateLun()
         first = mount(site, 0, here := attach(one, lun))
         with away(one):
             lun.write()
-            there = attach(two, Disk(8) if is_copy else lun)
+            there = attach(two, TemplateLun(8) if is_copy else lun)
             assert mount(site, 1, there).error
             sleep(2 * TTL_S)
             refused = refusal(site, 1, there)
@@ -301,7 +271,7 @@ def test_nothing_is_decided_while_the_holder_misses_the_store(is_copy):
 
 def test_the_claim_of_a_node_that_is_off_outlasts_its_fencing_but_not_its_retirement():
     def story(site):
-        (one, two), lun = site.nodes, Disk()
+        (one, two), lun = site.nodes, TemplateLun()
         assert mount(site, 0, attach(one, lun)).began
         one.power_off()
         sleep(2 * TTL_S)
@@ -317,7 +287,7 @@ def test_the_claim_of_a_node_that_is_off_outlasts_its_fencing_but_not_its_retire
 @pytest.mark.parametrize("uuid", [b"template", b"formatted anew"])
 def test_the_standby_is_off_while_the_content_changes(uuid):
     def story(site):
-        two, lun = site.nodes[1], Disk()
+        two, lun = site.nodes[1], TemplateLun()
         here, _ = shared(site, lun)
         two.power_off()
         sleep(2 * TTL_S)
@@ -337,7 +307,7 @@ def test_the_standby_is_off_while_the_content_changes(uuid):
 
 def test_the_name_outlasts_a_boot_so_the_standby_takes_over_from_a_fenced_holder():
     def story(site):
-        (one, two), lun = site.nodes, Disk()
+        (one, two), lun = site.nodes, TemplateLun()
         assert mount(site, 0, shared(site, lun)[0]).began
         (lease,) = leases(one)
         one.power_off()
@@ -356,7 +326,7 @@ def test_the_name_outlasts_a_boot_so_the_standby_takes_over_from_a_fenced_holder
 def test_a_disk_is_private_again_when_the_other_node_is_retired():
     def story(site):
         one, two = site.nodes
-        here, _ = shared(site, Disk())
+        here, _ = shared(site, TemplateLun())
         two.power_off()
         sleep(2 * TTL_S)
         ask(one, "node-retire", node=two.name)
@@ -369,7 +339,7 @@ def test_a_disk_is_private_again_when_the_other_node_is_retired():
 def test_a_backup_host_mounts_an_untouched_snapshot_with_its_own_wwn_beside_production():
     def story(site):
         only_defaults(site)
-        disks = [attach_by_wwn(node, Disk(7 + number, "btrfs")) for number, node in enumerate(site.nodes)]
+        disks = [attach_by_wwn(node, TemplateLun(7 + number, "btrfs")) for number, node in enumerate(site.nodes)]
         sleep(SETTLE_S)
         assert all(mount(site, number, disks[number]).began for number in (1, 0)) and leases(site.nodes[0]) == []
 
@@ -379,10 +349,10 @@ def test_a_backup_host_mounts_an_untouched_snapshot_with_its_own_wwn_beside_prod
 def test_a_snapshot_with_its_own_wwn_does_not_join_a_disk_that_has_two_names():
     def story(site):
         only_defaults(site)
-        lun = Disk(kind="btrfs")
+        lun = TemplateLun(kind="btrfs")
         here, there = attach_by_wwn(site.nodes[0], lun), attach(site.nodes[1], lun)
         sleep(SETTLE_S)
-        snapshot = attach_by_wwn(site.nodes[2], Disk(8, "btrfs"))
+        snapshot = attach_by_wwn(site.nodes[2], TemplateLun(8, "btrfs"))
         sleep(SETTLE_S)
         assert mount(site, 2, snapshot).began
         moves(site, here, there)
@@ -393,8 +363,10 @@ def test_a_snapshot_with_its_own_wwn_does_not_join_a_disk_that_has_two_names():
 @pytest.mark.parametrize("backup_first", [False, True])
 def test_a_backup_host_mounts_a_nameless_snapshot_and_production_stays_protected(backup_first):
     def story(site):
-        lun = Disk()
-        here, there, snapshot = (attach(node, x) for node, x in zip(site.nodes, (lun, lun, Disk(8)), strict=True))
+        lun = TemplateLun()
+        here, there, snapshot = (
+            attach(node, x) for node, x in zip(site.nodes, (lun, lun, TemplateLun(8)), strict=True)
+        )
         sleep(SETTLE_S)
         first = None if backup_first else mount(site, 0, here)
         assert mount(site, 2, snapshot).began
@@ -407,7 +379,7 @@ def test_a_backup_host_mounts_a_nameless_snapshot_and_production_stays_protected
 @pytest.mark.parametrize("kind", KINDS)
 def test_template_copies_mount_side_by_side_once_they_differ_and_then_need_no_store(kind):
     def story(site):
-        luns = [Disk(7, kind), Disk(8, kind)]
+        luns = [TemplateLun(7, kind), TemplateLun(8, kind)]
         disks = [attach(node, lun) for node, lun in zip(site.nodes, luns, strict=True)]
         sleep(SETTLE_S)
         first = mount(site, 0, disks[0])
@@ -429,7 +401,7 @@ def test_template_copies_mount_side_by_side_once_they_differ_and_then_need_no_st
 
 def test_the_rule_for_a_private_disk_opens_an_untouched_copy():
     def story(site):
-        disks = [attach(node, Disk(7 + number, "btrfs")) for number, node in enumerate(site.nodes)]
+        disks = [attach(node, TemplateLun(7 + number, "btrfs")) for number, node in enumerate(site.nodes)]
         sleep(SETTLE_S)
         assert mount(site, 0, disks[0]).began and mount(site, 1, disks[1]).error
         set_policy(site.nodes[1], RULE)
@@ -441,7 +413,7 @@ def test_the_rule_for_a_private_disk_opens_an_untouched_copy():
 @pytest.mark.parametrize("is_copy", [False, True])
 def test_a_disk_that_changes_between_any_two_readings_is_told_from_a_copy(is_copy):
     def story(site):
-        lun = Disk(kind="xfs")
+        lun = TemplateLun(kind="xfs")
         first = mount(site, 0, attach(site.nodes[0], lun))
 
         def write():
@@ -450,7 +422,7 @@ def test_a_disk_that_changes_between_any_two_readings_is_told_from_a_copy(is_cop
                 sleep(0.02)
 
         site.nodes[0].boot.users.spawn(write)
-        there = attach(site.nodes[1], Disk(8, "xfs") if is_copy else lun)
+        there = attach(site.nodes[1], TemplateLun(8, "xfs") if is_copy else lun)
         assert mount(site, 1, there).began is is_copy
         assert bool(leases(site.nodes[0])) is not is_copy
 
@@ -459,7 +431,7 @@ def test_a_disk_that_changes_between_any_two_readings_is_told_from_a_copy(is_cop
 
 def test_two_uses_of_disks_that_look_alike_go_on_and_are_a_finding_until_they_differ():
     def story(site):
-        luns = [Disk(7, "btrfs"), Disk(8, "btrfs")]
+        luns = [TemplateLun(7, "btrfs"), TemplateLun(8, "btrfs")]
         for number, node in enumerate(site.nodes):
             set_policy(node, RULE)
             assert mount(site, number, attach(node, luns[number])).began
@@ -476,7 +448,7 @@ def test_two_uses_of_disks_that_look_alike_go_on_and_are_a_finding_until_they_di
 
 def test_a_disk_with_neither_identity_nor_uuid_stays_open_and_is_named_until_a_node_formats_it():
     def story(site):
-        lun = Disk(uuid=b"")
+        lun = TemplateLun(uuid=b"")
         with away(site.nodes[0]):
             sleep(2 * READY_S)
             here = attach(site.nodes[0], lun)
@@ -496,7 +468,7 @@ def test_a_disk_with_neither_identity_nor_uuid_stays_open_and_is_named_until_a_n
 
 def test_a_new_disk_that_hangs_stays_closed():
     def story(site):
-        lun = Disk()
+        lun = TemplateLun()
         assert mount(site, 0, attach(site.nodes[0], lun)).began
         with site.nodes[1].conditions.under(Fault("hung-disks")):
             there = attach(site.nodes[1], lun)
@@ -511,7 +483,7 @@ def test_a_new_disk_that_hangs_stays_closed():
 )
 def test_a_disk_of_sbd_or_below_drbd_is_left_out(header):
     def story(site):
-        lun = Disk(kind="lvm")
+        lun = TemplateLun(kind="lvm")
         lun.labels |= header
         assert mount(site, 0, shared(site, lun)[0]).began and leases(site.nodes[0]) == []
 
@@ -521,7 +493,7 @@ def test_a_disk_of_sbd_or_below_drbd_is_left_out(header):
 @pytest.mark.parametrize("is_copy", [False, True])
 def test_idle_rounds_neither_write_to_the_store_nor_read_the_disks(is_copy):
     def story(site):
-        luns = [Disk(), Disk(8)] if is_copy else [Disk()] * 2
+        luns = [TemplateLun(), TemplateLun(8)] if is_copy else [TemplateLun()] * 2
         disks = [attach(node, lun) for node, lun in zip(site.nodes, luns, strict=True)]
         sleep(SETTLE_S)
         assert mount(site, 0, disks[0]).began
@@ -536,10 +508,10 @@ def test_idle_rounds_neither_write_to_the_store_nor_read_the_disks(is_copy):
 
 def test_a_standby_that_gets_its_disk_again_takes_over_although_the_node_of_a_proven_copy_is_off():
     def story(site):
-        (one, two, backup), lun = site.nodes, Disk()
+        (one, two, backup), lun = site.nodes, TemplateLun()
         here, there = attach(one, lun), attach(two, lun)
         sleep(SETTLE_S)
-        assert mount(site, 0, here).began and mount(site, 2, attach(backup, Disk(8))).began
+        assert mount(site, 0, here).began and mount(site, 2, attach(backup, TemplateLun(8))).began
         sleep(SETTLE_S)
         backup.power_off()
         two.boot.kernel.block.remove(there)
@@ -556,7 +528,7 @@ def test_a_standby_that_gets_its_disk_again_takes_over_although_the_node_of_a_pr
 
 def test_a_standby_that_gets_the_copy_of_a_silent_node_in_place_of_its_disk_is_refused():
     def story(site):
-        (one, two, backup), lun, snapshot = site.nodes, Disk(), Disk(8)
+        (one, two, backup), lun, snapshot = site.nodes, TemplateLun(), TemplateLun(8)
         here, there = attach(one, lun), attach(two, lun)
         sleep(SETTLE_S)
         assert mount(site, 0, here).began and mount(site, 2, attach(backup, snapshot)).began
@@ -573,13 +545,13 @@ def test_a_standby_that_gets_the_copy_of_a_silent_node_in_place_of_its_disk_is_r
 
 def test_a_backup_host_mounts_a_snapshot_while_the_standby_is_off():
     def story(site):
-        (one, two, backup), lun = site.nodes, Disk()
+        (one, two, backup), lun = site.nodes, TemplateLun()
         here, _ = attach(one, lun), attach(two, lun)
         sleep(SETTLE_S)
         assert mount(site, 0, here).began
         two.power_off()
         sleep(2 * TTL_S)
-        snapshot = attach(backup, Disk(8))
+        snapshot = attach(backup, TemplateLun(8))
         sleep(4 * SETTLE_S)
         assert mount(site, 2, snapshot).began, refusal(site, 2, snapshot)["reason"]
 
@@ -594,7 +566,7 @@ def test_a_third_node_is_refused_a_leased_disk_that_its_holder_has_not_read_sinc
         return await read(self, disk)
 
     def story(site):
-        (one, two, third), lun = site.nodes, Disk()
+        (one, two, third), lun = site.nodes, TemplateLun()
         here, _ = attach(one, lun), attach(two, lun)
         sleep(SETTLE_S)
         assert mount(site, 0, here).began
@@ -609,7 +581,7 @@ def test_a_third_node_is_refused_a_leased_disk_that_its_holder_has_not_read_sinc
 
 def test_a_third_node_is_refused_the_disk_of_a_silent_holder():
     def story(site):
-        (one, two, third), lun = site.nodes, Disk()
+        (one, two, third), lun = site.nodes, TemplateLun()
         here, _ = attach(one, lun), attach(two, lun)
         sleep(SETTLE_S)
         assert mount(site, 0, here).began

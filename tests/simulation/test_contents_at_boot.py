@@ -5,7 +5,7 @@ import asyncio
 
 import pytest
 from lab_site import TTL_S, ask, away, check, end, restart
-from test_contents import RULE, SETTLE_S, Disk, attach, boot, mount, set_policy
+from test_contents import RULE, SETTLE_S, attach, boot, mount, set_policy
 
 from enforcer.daemon._hold import notes
 from enforcer.daemon.claims.signs import Signs
@@ -18,6 +18,7 @@ from tools.rig import labels
 from tools.simulation.play import READY_S
 from tools.simulation.scheduler import sleep, world
 from tools.simulation.steps import Step
+from tools.simulation.storage import TemplateLun
 from tools.simulation.uses import Use
 
 FSTAB = {"etc/fstab": "/dev/vdb /data ext4 x-enforcer\n"}
@@ -51,7 +52,7 @@ def test_a_private_disk_that_had_swap_mounts_at_boot(monkeypatch, upgrade):
 
     def story(site):
         forgive("warning")  # nor has it a root
-        one, lun = site.nodes[0], Disk(kind="lvm")
+        one, lun = site.nodes[0], TemplateLun(kind="lvm")
         attach(one, lun)
         sleep(SETTLE_S)
         one.boot.kernel.machine.write("proc/swaps", "Filename Type Size Used Priority\n/dev/vdb partition 1 0 -2\n")
@@ -69,18 +70,18 @@ def test_a_private_disk_that_had_swap_mounts_at_boot(monkeypatch, upgrade):
 @pytest.mark.parametrize("uuid", [b"", b"other"])
 def test_a_private_disk_mounts_at_boot_after_a_new_one_has_taken_its_slot(uuid):
     def story(site):
-        one, lun = site.nodes[0], Disk()
+        one, lun = site.nodes[0], TemplateLun()
         attach(one, lun)
         sleep(SETTLE_S)
         with away(one):
-            assert mount(site, 0, boot_with(one, {1: Disk(8, uuid=uuid), 2: lun})[2]).began
+            assert mount(site, 0, boot_with(one, {1: TemplateLun(8, uuid=uuid), 2: lun})[2]).began
 
     check(story)
 
 
 def test_a_grown_disk_in_another_slot_mounts_at_boot():
     def story(site):
-        one, lun = site.nodes[0], Disk()
+        one, lun = site.nodes[0], TemplateLun()
         attach(one, lun)
         sleep(SETTLE_S)
         with away(one):
@@ -94,10 +95,10 @@ def test_a_disk_with_one_uuid_of_a_private_one_mounts_at_boot_and_after_a_restar
     def story(site):
         one, table = site.nodes[0], "E:ID_PART_TABLE_UUID=old\n"
         one.boot.kernel.machine.write(record := "run/udev/data/b254:16", table)
-        attach(one, Disk())
+        attach(one, TemplateLun())
         sleep(SETTLE_S)
         with away(one):
-            disk = boot_with(one, {1: Disk(8, uuid=b"new")}, grown, {record: table})[1]
+            disk = boot_with(one, {1: TemplateLun(8, uuid=b"new")}, grown, {record: table})[1]
             first = mount(site, 0, disk)
             assert first.began
             end(first)
@@ -109,8 +110,8 @@ def test_a_disk_with_one_uuid_of_a_private_one_mounts_at_boot_and_after_a_restar
 
 def test_a_larger_blank_disk_in_the_place_of_a_private_one_is_formatted_and_mounted_at_boot():
     def story(site):
-        one, lun = site.nodes[0], Disk(8, uuid=b"")
-        attach(one, Disk())
+        one, lun = site.nodes[0], TemplateLun(8, uuid=b"")
+        attach(one, TemplateLun())
         sleep(SETTLE_S)
         with away(one):
             disk = boot_with(one, {1: lun}, grown=[1])[1]
@@ -123,7 +124,7 @@ def test_a_larger_blank_disk_in_the_place_of_a_private_one_is_formatted_and_moun
 
 def test_a_private_disk_that_is_formatted_anew_mounts_at_the_next_boot():
     def story(site):
-        one, lun = site.nodes[0], Disk()
+        one, lun = site.nodes[0], TemplateLun()
         disk = attach(one, lun)
         sleep(SETTLE_S)
         use = mount(site, 0, disk)
@@ -138,9 +139,9 @@ def test_a_private_disk_that_is_formatted_anew_mounts_at_the_next_boot():
 
 def test_a_disk_that_another_node_has_mounted_inherits_no_claim_by_its_slot_or_its_line():
     def story(site):
-        (one, two), lun = site.nodes, Disk(8, uuid=b"of node-1")
+        (one, two), lun = site.nodes, TemplateLun(8, uuid=b"of node-1")
         one.boot.kernel.machine.write("etc/fstab", FSTAB["etc/fstab"])
-        attach(one, Disk())
+        attach(one, TemplateLun())
         assert mount(site, 1, attach(two, lun)).began
         sleep(SETTLE_S)
         with away(one):
@@ -151,7 +152,7 @@ def test_a_disk_that_another_node_has_mounted_inherits_no_claim_by_its_slot_or_i
 
 def test_a_new_shared_disk_does_not_inherit_the_claim_of_a_disk_that_is_still_there():
     def story(site):
-        (one, two), own, lun = site.nodes, Disk(), Disk(8, uuid=b"of node-1")
+        (one, two), own, lun = site.nodes, TemplateLun(), TemplateLun(8, uuid=b"of node-1")
         attach(one, own)
         assert mount(site, 1, attach(two, lun)).began
         sleep(SETTLE_S)
@@ -161,7 +162,7 @@ def test_a_new_shared_disk_does_not_inherit_the_claim_of_a_disk_that_is_still_th
     check(story)
 
 
-class SwapGroup(Disk):
+class SwapGroup(TemplateLun):
     def _content(self, change):
         return {0: labels.lvm_head({0: 0}), labels.FIRST * 512 + 4086: b"SWAPSPACE2"}
 
@@ -187,11 +188,11 @@ def with_line(node, lun):
 @pytest.mark.parametrize("how", ["unplugged", "unplugged beside a copy", "missing at a boot"])
 def test_the_private_disk_of_a_line_mounts_at_boot_after_it_was(how):
     def story(site):
-        (one, two), lun = site.nodes, Disk()
+        (one, two), lun = site.nodes, TemplateLun()
         disk = with_line(one, lun)
         if "copy" in how:
             end(mount(site, 0, disk))
-            assert mount(site, 1, attach(two, Disk(8))).began
+            assert mount(site, 1, attach(two, TemplateLun(8))).began
             sleep(2 * SETTLE_S)
         one.boot.kernel.block.remove(disk) if "unplugged" in how else boot_with(one, {}, files=FSTAB)
         sleep(SETTLE_S)
@@ -204,7 +205,7 @@ def test_the_private_disk_of_a_line_mounts_at_boot_after_it_was(how):
 @pytest.mark.parametrize("runs", [True, False])
 def test_the_claim_on_the_absent_disk_of_a_line_ends_only_when_its_node_sees_that_another_has_it(runs):
     def story(site):
-        (one, two), lun = site.nodes, Disk()
+        (one, two), lun = site.nodes, TemplateLun()
         one.boot.kernel.block.remove(with_line(one, lun))
         sleep(SETTLE_S)
         runs or one.power_off()
@@ -232,7 +233,7 @@ def visit(site, number, lun):
 
 def test_a_disk_that_is_attached_to_one_node_at_a_time_fails_over_and_back():
     def story(site):
-        (one, two), lun = site.nodes, Disk()
+        (one, two), lun = site.nodes, TemplateLun()
         visit(site, 1, lun)
         restart(site)
         assert mount(site, 0, attach(one, lun)).began
@@ -269,7 +270,7 @@ def test_a_fencing_ends_the_claim_on_a_disk_that_moves_unless_the_boot_mounts_it
     monkeypatch.setattr(Lifetimes, "__init__", lambda *words, has_pods: make(*words, has_pods=mover == "pod"))
 
     def story(site):
-        (one, two), lun, files = site.nodes, Disk(), FSTAB if has_line else {}
+        (one, two), lun, files = site.nodes, TemplateLun(), FSTAB if has_line else {}
         if mover == "another node":
             visit(site, 1, lun)
         end(mount(site, 0, disk := attach(one, lun)))
@@ -293,9 +294,9 @@ def test_a_fencing_ends_the_claim_on_a_disk_that_moves_unless_the_boot_mounts_it
 
 def test_a_private_disk_mounts_at_boot_after_its_snapshot_has_left_a_backup_host():
     def story(site):
-        one, lun = site.nodes[0], Disk()
+        one, lun = site.nodes[0], TemplateLun()
         end(mount(site, 0, attach(one, lun)))
-        visit(site, 1, Disk(8))
+        visit(site, 1, TemplateLun(8))
         with away(one):
             assert mount(site, 0, boot(one, lun)).began
 
@@ -324,7 +325,7 @@ def test_the_note_keeps_the_line_of_a_private_disk_local_while_its_first_reading
         return await read(self, disk)
 
     def story(site):
-        one, lun = site.nodes[0], Disk()
+        one, lun = site.nodes[0], TemplateLun()
         with_line(one, lun)
         sleep(SETTLE_S)
         assert noted[-1] == "local"
@@ -339,7 +340,7 @@ def test_the_note_keeps_the_line_of_a_private_disk_local_while_its_first_reading
 
 def test_the_note_lets_the_line_of_a_disk_wait_that_a_silent_node_has_claimed(noted):
     def story(site):
-        (one, two), lun = site.nodes, Disk()
+        (one, two), lun = site.nodes, TemplateLun()
         assert mount(site, 1, attach(two, lun)).began
         two.power_off()
         with_line(one, lun)
@@ -352,7 +353,7 @@ def test_the_note_lets_the_line_of_a_disk_wait_that_a_silent_node_has_claimed(no
 @pytest.mark.parametrize("remedy", ["rule", "twin", "retire"])
 def test_an_idle_copy_whose_twin_went_off_needs_the_store_at_boot_until(remedy):
     def story(site):
-        (one, two), luns = site.nodes, [Disk(7), Disk(8)]
+        (one, two), luns = site.nodes, [TemplateLun(7), TemplateLun(8)]
         disks = [attach(node, lun) for node, lun in zip(site.nodes, luns, strict=True)]
         sleep(SETTLE_S)
         two.power_off()

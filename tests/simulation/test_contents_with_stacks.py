@@ -7,7 +7,7 @@ import time
 
 import pytest
 from lab_site import TTL_S, ask, away, check, end, restart
-from test_contents import SETTLE_S, Disk, attach, mount, shared
+from test_contents import SETTLE_S, attach, mount, shared
 from test_contents_at_boot import boot_with, fence, forgive, visit
 
 from enforcer._hold import listing, switch
@@ -20,6 +20,7 @@ from enforcer.daemon.contents.own_disks import OwnDisks
 from tools.rig import labels
 from tools.rig.labels import Volume, lvm_id
 from tools.simulation.scheduler import sleep, until
+from tools.simulation.storage import TemplateLun
 
 
 def read_slowly(monkeypatch, node):
@@ -35,7 +36,7 @@ def read_slowly(monkeypatch, node):
 @pytest.mark.parametrize("has_name", [False, True])
 def test_a_mounted_disk_is_refused_elsewhere_while_its_node_reads_it_slowly_after_a_restart(monkeypatch, has_name):
     def story(site):
-        (one, _, third), lun = site.nodes, Disk()
+        (one, _, third), lun = site.nodes, TemplateLun()
         here = attach(one, lun)
         if has_name:
             visit(site, 1, lun)
@@ -52,7 +53,7 @@ def test_a_mounted_disk_is_refused_elsewhere_while_its_node_reads_it_slowly_afte
     check(story, nodes=3)
 
 
-class Pool(Disk):
+class Pool(TemplateLun):
     """The only disk of the group "vg", which has a thin pool."""
 
     def _content(self, change):
@@ -62,12 +63,12 @@ class Pool(Disk):
         return {0: head, labels.FIRST * 512: labels.ext4_head(self.uuid, mounted_s=change)}
 
 
-class Mirror(Disk):
+class Mirror(TemplateLun):
     def _content(self, change):
         return {labels.MD_AT: labels.md_label(bytes(range(1, 17)))}
 
 
-@pytest.mark.parametrize("lun", [Pool, Mirror, lambda: Disk(kind="lvm")], ids=["pool", "mirror", "plain volume"])
+@pytest.mark.parametrize("lun", [Pool, Mirror, lambda: TemplateLun(kind="lvm")], ids=["pool", "mirror", "plain volume"])
 def test_a_fencing_frees_no_moved_disk_with_a_stack_that_the_next_boot_would_write_to(lun):
     def story(site):
         (one, two), disk = site.nodes, lun()
@@ -76,8 +77,8 @@ def test_a_fencing_frees_no_moved_disk_with_a_stack_that_the_next_boot_would_wri
         sleep(SETTLE_S)
         fence(one, two)
         there = attach(two, disk)
-        assert mount(site, 1, there).began is (type(disk) is Disk)
-        if type(disk) is not Disk:
+        assert mount(site, 1, there).began is (type(disk) is TemplateLun)
+        if type(disk) is not TemplateLun:
             ask(two, "node-retire", node=one.name)
             assert mount(site, 1, there).began
 
@@ -153,7 +154,7 @@ def boot_with_udev(node, luns):
 
 def test_a_plain_line_on_a_disk_with_a_content_name_waits_for_its_lease_at_each_boot(hold):
     def story(site):
-        two, lun = site.nodes[1], Disk()
+        two, lun = site.nodes[1], TemplateLun()
         two.boot.kernel.machine.write("etc/fstab", "/dev/vdb /data ext4 defaults 0 2\n")
         boot_with_udev(two, {})
         shared(site, lun)
@@ -168,7 +169,7 @@ def test_a_plain_line_on_a_disk_with_a_content_name_waits_for_its_lease_at_each_
 @pytest.mark.parametrize("how", ["unread in another slot", "new while the store is away"])
 def test_the_note_calls_no_line_local_before_its_disk_is_compared(monkeypatch, hold, how):
     def story(site):
-        (one, two), lun = site.nodes, Disk()
+        (one, two), lun = site.nodes, TemplateLun()
         two.boot.kernel.machine.write("etc/fstab", "/dev/vdc /data ext4 defaults 0 2\n")
         boot_with_udev(two, {})
         assert mount(site, 0, attach(one, lun)).began
@@ -229,7 +230,7 @@ def test_the_hold_forgets_the_pool_of_a_disk_that_is_private_again_or_formatted(
         if "absent" in how:
             two.boot.kernel.block.remove(there)
         if how == "formatted":
-            lun.labels = Disk().labels
+            lun.labels = TemplateLun().labels
         else:
             one.power_off()
             sleep(2 * TTL_S)
@@ -247,7 +248,7 @@ def test_the_hold_forgets_the_pool_of_a_disk_that_is_private_again_or_formatted(
 @pytest.mark.parametrize("later_s", [0, 1, 2])
 def test_a_disk_that_is_detached_just_before_a_clean_shutdown_is_free_without_a_fencing(later_s):
     def story(site):
-        (one, two), lun = site.nodes, Disk()
+        (one, two), lun = site.nodes, TemplateLun()
         end(mount(site, 0, here := attach(one, lun)))
         sleep(SETTLE_S + later_s)
         one.boot.kernel.block.remove(here)
