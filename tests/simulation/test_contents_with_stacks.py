@@ -7,7 +7,7 @@ import time
 
 import pytest
 from lab_site import TTL_S, ask, away, check, end, restart
-from test_contents import SETTLE_S, attach, mount, shared
+from test_contents import SETTLE_S, attach, mount, only_defaults, shared
 from test_contents_at_boot import boot_with, fence, forgive, visit
 
 from enforcer._hold import listing, switch
@@ -185,9 +185,9 @@ def test_the_note_calls_no_line_local_before_its_disk_is_compared(monkeypatch, h
     check(story)
 
 
-def holds_pool(node):
+def holds_pool(node, serial=""):
     listed = listing.parse((node.boot.host.root / LIST).read_text())
-    return listed.verdict(Place(uuid=dashed(lvm_id("pv")))) is Verdict.HOLD
+    return listed.verdict(Place(serial and f"virtio.{serial}/0/local", dashed(lvm_id("pv")))) is Verdict.HOLD
 
 
 def tell_udev(node, slot):
@@ -203,6 +203,22 @@ def standby_with_pool(site):
     sleep(SETTLE_S)
     assert holds_pool(two)
     return two, lun, there
+
+
+@pytest.mark.parametrize("later_s", [0, 3, 6])
+@pytest.mark.parametrize("serial", ["", "data"])
+def test_the_pool_on_a_private_disk_is_held_before_another_node_gets_it(hold, serial, later_s):
+    def story(site):
+        (one, two), lun = site.nodes, Pool()
+        only_defaults(site, "lease")
+        boot_with_udev(two, {})
+        tell_udev(two, 1)
+        attach(two, lun, serial=serial)
+        sleep(2 * SETTLE_S + later_s)
+        assert not holds_pool(two, serial)
+        assert mount(site, 0, attach(one, lun, serial=serial)).began and holds_pool(two, serial)
+
+    check(story)
 
 
 @pytest.mark.parametrize("how", ["unplugged", "missing at a boot", "unread in another slot"])

@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from enforcer._next_boot.check import Site
+from enforcer.daemon._hold.ended_claims import EndedClaims
 from enforcer.daemon._hold.labels import Labels
 from enforcer.daemon._hold.looks import Look, Node
 from enforcer.daemon._hold.new_luns import NewLuns
@@ -59,7 +60,7 @@ def wire(base: Base, core: Core, resources: Callable[[], Sequence[Managed] | Non
         findings=lambda: upkeep.found,
         acting={"hold": upkeep.answer, "hold-layers": upkeep.layers, "note-lines": upkeep.lines},
         on_look=(new_luns.round_begins,),
-        on_leases=(new_luns.round_has_ended,),
+        on_leases=(new_luns.round_has_ended, EndedClaims(core.devices, upkeep.look).round_has_ended),
         on_start=(upkeep.start,),
         on_stop=(upkeep.stop,),
         loops=(upkeep.run, upkeep.watch),
