@@ -591,3 +591,19 @@ def test_a_third_node_is_refused_the_disk_of_a_silent_holder():
             assert "node-0 may use vdb too" in refusal(site, 2, attach(third, lun))["reason"]
 
     check(story, nodes=3)
+
+
+@pytest.mark.parametrize("later_s", [0, 1, 2])
+def test_a_disk_that_gets_the_kernel_name_of_a_private_one_is_not_open_before_it_is_compared(later_s):
+    def story(site):
+        (one, two), lun = site.nodes, TemplateLun()
+        here, private = attach(one, lun), attach(two, TemplateLun(8, uuid=b"other"))
+        sleep(SETTLE_S + later_s)
+        assert mount(site, 0, here).began
+        two.boot.kernel.block.remove(private)
+        sleep(0.3)
+        there = attach(two, lun)
+        sleep(0.3)
+        assert mount(site, 1, there).error == errno.EBUSY
+
+    check(story)

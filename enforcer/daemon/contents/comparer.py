@@ -61,6 +61,7 @@ class Comparer:
         self._guarded: dict[str, str] = {}  # the names under which an earlier round has guarded the disks
         self._looked_s: dict[str, float] = {}  # by name: when the last look with it began
         self._began_s = self._quick_until_s = -math.inf
+        self._noticed: dict[str, object] = {}  # ``OtherNodes.unnoticed``, when the last look at the disks began
         self._dialogue: object = None
         self._on_disk: list[Record] | None = None
         self._may_have = {*tracked.records()}  # what a later start may find, also after a write that has failed
@@ -69,9 +70,14 @@ class Comparer:
 
     async def refresh(self) -> None:
         """Read the disks that are new, and guard those that must wait. It needs no store."""
-        await self._tracked.look()
+        await self._look()
         await self._tracked.read([each for each in self._tracked.all.values() if not each.is_read])
         await self._apply()
+
+    async def _look(self) -> None:
+        unnoticed = {**self._devices.other_nodes.unnoticed}
+        await self._tracked.look()
+        self._noticed = unnoticed
 
     async def has_lost_a_disk(self) -> bool:
         """Tell whether a disk has left since the last round, and take it out of the file."""
@@ -95,7 +101,7 @@ class Comparer:
     async def choose(self, look: Telling) -> None:
         """Read what the other nodes ask for, or have answered. Raises StoreUnavailable."""
         self._began_s = _now_s()
-        await self._tracked.look()
+        await self._look()
         if self._tracked.all or self._tracked.absent():
             await self._hear(look, [each for each in await look.nodes() if each.holder.node != self._here])
             if due := [each for each in self._tracked.all.values() if self._is_due(each)]:
@@ -207,7 +213,7 @@ class Comparer:
             devices, names = self._devices, self._tracked.names()
             waiting = frozenset(lun for lun, each in self._tracked.all.items() if _must_wait(each))
             contested = frozenset(x.own.lun for x, disk in self._disks() if disk.record.contested) & waiting
-            nameless = self._own.nameless
+            nameless, noticed = self._own.nameless, self._noticed
             if renamed := {lun for lun, _ in names.items() ^ devices.content_names.items()}:
                 await self._guard(Compared(nameless, waiting | renamed, contested))
                 devices.content_names = names
@@ -215,6 +221,7 @@ class Comparer:
                     log.info("%s has %s", lun, f"the name {names[lun]}" if lun in names else "no content name any more")
                     await devices.look_at(devices.catalogue.numbers_on(lun))
             await self._guard(Compared(nameless, waiting, contested))
+            await self._end_waits(noticed)
             await devices.judge_again(self._with_old_names())
         await self._write_soon()
 
@@ -223,6 +230,13 @@ class Comparer:
         before, devices.other_nodes.compared = devices.other_nodes.compared, now
         changed = now.differences(before) if before else now.waiting
         await devices.judge_again({dev: None for lun in changed for dev in devices.catalogue.numbers_on(lun)})
+
+    async def _end_waits(self, noticed: dict[str, object]) -> None:
+        devices, unnoticed = self._devices, self._devices.other_nodes.unnoticed
+        over = [lun for lun, token in noticed.items() if unnoticed.get(lun) is token]
+        for lun in over:
+            del unnoticed[lun]
+        await devices.judge_again({dev: None for lun in over for dev in devices.catalogue.numbers_on(lun)})
 
     def _with_old_names(self) -> list[DevNum]:
         """A device keeps the resources with which a use began, and nothing else tells of the end of that use."""

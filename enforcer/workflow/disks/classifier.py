@@ -245,6 +245,8 @@ class Classifier:
     def drop(self, dev: DevNum) -> None:
         """Forget a device that is gone from sysfs, whatever still has it open."""
         self._uses.note(dev, "")
+        if known := self._catalogue.known.get(dev):
+            self._other_nodes.compare_anew(known.device)  # the next disk may get its kernel name
         self._catalogue.drop(dev)
         self._coming.pop(dev, None)
         self.withheld.pop(dev, None)

@@ -47,6 +47,12 @@ class OtherNodes:
         self.alone = alone
         self.claims: Claims | None = None  # None where no disk needs a claim, as on a node that is alone
         self.compared: Compared | None = None  # likewise
+        self.unnoticed: dict[str, object] = {}  # the LUNs of :meth:`compare_anew`, each with a token of that call
+
+    def compare_anew(self, disk: Device) -> None:
+        """Let a disk without an identity wait for the next look of the comparison, whatever ``compared`` says."""
+        if self.compared is not None and not disk.below:
+            self.unnoticed.update({r.lun: object() for r in disk.resources if is_node_only(r.lun)})
 
     def learn(self, seen: Mapping[str, frozenset[str]], names: OtherNames) -> None:
         """Replace what is known. The caller judges the devices again."""
@@ -75,7 +81,8 @@ class OtherNodes:
     def facts(self, device: Device, unresolved: str) -> Facts:
         """What the policy has to know of a device. ``unresolved``: why part of its use cannot be told."""
         facts = self._with_claims(device, unresolved)
-        if self.compared is None or not any(self.compared.waits(r.lun) for r in device.resources):
+        luns = (r.lun for r in device.resources)
+        if self.compared is None or not any(self.compared.waits(lun) or lun in self.unnoticed for lun in luns):
             return facts
         return replace(
             facts, uncompared=True, contested=any(r.lun in self.compared.contested for r in device.resources)
