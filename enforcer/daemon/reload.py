@@ -111,9 +111,13 @@ class Reload:
         recorder: Recorder,
         pending: Callable[[], list[dict[str, object]]],
         prepare: Callable[[], Awaitable[None]],
+        read_new_disks: Callable[[], Awaitable[None]] | None,
     ) -> None:
-        """``pending()``: the changed settings that no reload applies. ``prepare()`` precedes a new policy."""
-        self._pending, self._prepare = pending, prepare
+        """``pending()``: the changed settings that no reload applies. ``prepare()`` precedes a new policy.
+
+        ``read_new_disks`` is None on a node that compares nothing.
+        """
+        self._pending, self._prepare, self._read_new_disks = pending, prepare, read_new_disks
         self._configuration, self._policy, self._tables = configuration, policy, tables
         self._devices, self._uncounted, self._recorder = devices, uncounted, recorder
         self._turn = asyncio.Lock()
@@ -134,9 +138,12 @@ class Reload:
                 raise
             await self._prepare()
             self._policy.now = policy
+            disks_wait = self._devices.classifier.keep_uncompared_closed()
             tell_fstypes(policy, self._tables)
             self._tables.configure(unknown_allow=int(policy.defaults.unknown is Implicit.PERMIT))
             await self._devices.judge_again()
+            if disks_wait and self._read_new_disks:
+                await self._read_new_disks()
             self._uncounted.look_again()
             self._recorder.log.reopen()
             said = f"policy generation {policy.generation} is in force"

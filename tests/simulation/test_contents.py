@@ -11,6 +11,7 @@ import pytest
 from lab_site import TTL_S, ask, away, check, end, leases, records, restart
 
 from enforcer.daemon.contents.own_disks import OwnDisks
+from enforcer.kernel.abi import GuardState
 from enforcer.storage.all_devices import all_devices
 from tools.rig import labels
 from tools.simulation.conditions import Fault
@@ -605,5 +606,32 @@ def test_a_disk_that_gets_the_kernel_name_of_a_private_one_is_not_open_before_it
         there = attach(two, lun)
         sleep(0.3)
         assert mount(site, 1, there).error == errno.EBUSY
+
+    check(story)
+
+
+def test_a_reload_that_removes_the_rule_of_a_nameless_disk_does_not_open_it_before_it_is_compared():
+    def story(site):
+        set_policy(site.nodes[1], RULE.replace('"off"', '"enforce"'))
+        here, there = shared(site, TemplateLun())
+        first = mount(site, 0, here)
+        assert first.began and mount(site, 1, there).error
+        set_policy(site.nodes[1], "")
+        assert mount(site, 1, there).error == errno.EBUSY
+        end(first)
+        assert mount(site, 1, there).began
+
+    check(story)
+
+
+def test_a_reload_that_turns_the_rule_of_a_nameless_disk_off_opens_it_at_once_without_the_store():
+    def story(site):
+        one = site.nodes[0]
+        set_policy(one, RULE.replace('"off"', '"enforce"'))
+        disk = attach(one, TemplateLun())
+        sleep(SETTLE_S)
+        with away(one):
+            set_policy(one, RULE)
+            assert one.boot.kernel.gate.entry(disk).state == GuardState.UNGUARDED
 
     check(story)

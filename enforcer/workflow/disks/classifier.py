@@ -16,6 +16,7 @@ from enforcer.model.volumes import lies_on_volumes
 from enforcer.policy.engine import guards
 from enforcer.policy.loops import against_loops
 from enforcer.policy.rules import Implicit, RuleMode
+from enforcer.storage.names import is_node_only
 from enforcer.storage.usage import Usage
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.catalogue import Catalogue
@@ -93,6 +94,17 @@ class Classifier:
         """The policy has changed, or what is known of other nodes. ``devices``: None for all."""
         async for dev in in_portions(self._catalogue.known if devices is None else devices):
             self.judge_anew(dev)
+
+    def keep_uncompared_closed(self) -> bool:
+        """Let the disks without an identity wait that a new policy would open. Their rules kept them from comparison.
+
+        Call it before any device is judged by that policy. Returns False if no disk waits.
+        """
+        for known in self._catalogue.known.values():
+            was_closed = known.guarding.enforced_by and any(is_node_only(r.lun) for r in known.device.resources)
+            if was_closed and not guards(self._policy.now, known.device, known.facts).guarded:
+                self._other_nodes.compare_anew(known.device)
+        return bool(self._other_nodes.unnoticed)
 
     def judge_anew(self, dev: DevNum) -> None:
         """Judge one device again as it was last found, or forget it if it is gone and closed."""
