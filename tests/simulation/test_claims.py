@@ -531,3 +531,25 @@ def test_a_new_disk_mounts_at_the_first_try_right_after_an_outage():
         assert mount(site, 0, disk).began
 
     check(story)
+
+
+@pytest.mark.parametrize("later_s", [0, 1, 2])
+@pytest.mark.parametrize("kind", ["local", "of a line", "of a SAN"])
+def test_the_stop_withdraws_the_claim_on_a_disk_that_has_just_left_unless_the_boot_may_need_it(kind, later_s):
+    def story(site):
+        set_up(site, "refuse")
+        (one, two), lun = site.nodes, Lun(7)
+        disk = attach(one, lun, by_fc=kind == "of a SAN")
+        if kind == "of a line":
+            one.boot.kernel.machine.write("etc/fstab", f"/dev/{disk.name} /srv ext4 defaults 0 0\n")
+        end(mount(site, 0, disk))
+        sleep(3 * READY_S + later_s)
+        one.boot.kernel.machine.write("run/nologin", "")
+        one.boot.kernel.block.remove(disk)
+        sleep(0.1)
+        one.boot.terminate()
+        assert until(lambda: "daemon" not in one.boot.running, 5, every_s=0.01)
+        one.power_off()
+        assert mount(site, 1, attach(two, lun)).began is (kind == "local")
+
+    check(story)

@@ -105,7 +105,7 @@ class Claimant:
             await self._signs.look()
         signs, self._awaited = self._signs.found, self._awaited - listed
         # A line whose disk has fallen off, or whose volume is not active, still needs that disk at the next boot.
-        missed = {lun for lun, words in self._now.contents.items() if words & signs.missing}
+        missed = self._missed()
         absent, booted = self._now.lasting - listed - luns.of_system, signs.booted | missed
         stay = self._staying(absent) | (absent & missed)
         default = self._policy.now.defaults.multi_attached
@@ -119,9 +119,24 @@ class Claimant:
         self._lasting = self._wanted - ((may_move - booted) | luns.enforced) | luns.of_system
         self._ended_before = self._ending
         if left := private - listed - self._wanted:  # another node may wait for them, so this round withdraws them
-            self._now = self._now.without(left)
-            await self._tell_devices(replace(self._devices.other_nodes.claims or Claims(), private=self._now.private))
-            await self._file.write_soon(self._now)
+            await self._give_up(left)
+
+    async def has_lost_a_disk(self) -> bool:
+        """Tell whether a local disk without a line has left since the last round, and take it out of the file."""
+        signs, listed = self._signs.found, (await self._devices.publication.now()).luns
+        needed = self._awaited | self._luns.of_system | signs.booted | signs.remote | self._missed()
+        if self._is_upgrade or not (left := (self._now.private & self._told.luns) - listed - needed):
+            return False
+        await self._give_up(left)
+        return True
+
+    async def _give_up(self, luns: frozenset[str]) -> None:
+        self._now = self._now.without(luns)
+        await self._tell_devices(replace(self._devices.other_nodes.claims or Claims(), private=self._now.private))
+        await self._file.write_soon(self._now)
+
+    def _missed(self) -> set[str]:
+        return {lun for lun, words in self._now.contents.items() if words & self._signs.found.missing}
 
     def _staying(self, absent: frozenset[str]) -> frozenset[str]:
         """Select the absent LUNs that a boot has yet to bring, or from which a shutdown has logged out."""

@@ -40,6 +40,8 @@ _WRITE_S = 0.5  # then the round goes on beside the write
 class Claims(Protocol):
     """The part that claims the disks which only this node has."""
 
+    async def has_lost_a_disk(self) -> bool: ...
+
     def listed(self, mine: Published) -> Published: ...
 
     def added_to(self, mine: Published) -> Published: ...
@@ -196,7 +198,8 @@ class Neighbours:
         """Tell at the stop of a disk that has just left. No fencing follows a shutdown, so its claim would stay."""
         with contextlib.suppress(EnforcerError, OSError):
             async with asyncio.timeout(_WITHDRAW_S):
-                if self._comparer and await self._comparer.has_lost_a_disk():
+                lost = [await each.has_lost_a_disk() for each in (self._comparer, self._claimant) if each]
+                if any(lost):
                     await self.publish(same_round=True)
 
     def publish_again(self) -> None:
