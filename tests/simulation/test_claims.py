@@ -553,3 +553,21 @@ def test_the_stop_withdraws_the_claim_on_a_disk_that_has_just_left_unless_the_bo
         assert mount(site, 1, attach(two, lun)).began is (kind == "local")
 
     check(story)
+
+
+def test_a_restart_opens_no_disk_that_has_come_since_an_upgrade_without_the_store(monkeypatch):
+    monkeypatch.setattr(claimant, "_BOOT_NS", 0)
+
+    def story(site):
+        set_up(site, "refuse")
+        (one, two), lun = site.nodes, Lun(7)
+        own = attach(two, Lun(8))
+        sleep(3 * READY_S)
+        with away(two):
+            (two.place / "state/claims.json").unlink()
+            restart(site, 1)
+            assert mount(site, 0, attach(one, lun)).began and mount(site, 1, there := attach(two, lun)).error
+            restart(site, 1)
+            assert mount(site, 1, there).error and mount(site, 1, own).began
+
+    check(story)

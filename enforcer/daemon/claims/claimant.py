@@ -62,8 +62,13 @@ class Claimant:
         seen, self._awaited = self._luns.seen, stored.private.union(stored.contents)
         self._now = stored.without(seen)
         self._wanted, self._lasting = self._now.private, self._now.lasting
-        had = (await self._devices.publication.now()).luns if self._is_upgrade else ()
+        had = (await self._devices.publication.now()).luns - self._pending() if self._is_upgrade else ()
         await self._take({*self._luns.of_system, *filter(can_be_claimed, had)}.difference(seen))
+
+    def _pending(self) -> set[str]:
+        """Name the LUNs that have waited for a round under the last daemon. They have come since the upgrade."""
+        disks = (x.device for x in self._devices.known.values() if not (x.guarding.guarded or x.device.below))
+        return {each.lun for disk in disks if self._devices.table.waits(disk.dev) for each in disk.resources}
 
     async def inherit(self, lun: str) -> None:
         """Claim a new disk without the store, if this node had it before under a claim. The boot cannot wait."""

@@ -4,6 +4,7 @@ hold. Entries are made here and nowhere else, so the kernel and the daemon canno
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable, Collection, Mapping
 
 from enforcer.kernel import abi
@@ -113,6 +114,11 @@ class GuardTable:
         """True if the table has the device as guarded now."""
         entry = self._tables.guard.get(dev.to_kernel())
         return entry is not None and entry.state != GuardState.UNGUARDED
+
+    def waits(self, dev: DevNum) -> bool:
+        """True if the table has the device as one that the next round may prove private."""
+        entry = self._tables.guard.get(dev.to_kernel())
+        return entry is not None and entry.error == -errno.EAGAIN
 
     def entry(self, known: Known) -> abi.Guard:
         """The entry of a device as everything stands now."""
