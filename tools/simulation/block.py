@@ -6,13 +6,14 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from uuid import UUID
 
 from enforcer.model.resource import DevNum
 from tools.rig import labels
 from tools.rig.array import ACTIVE
 from tools.rig.machine import Machine
 from tools.rig.mapper import Linear, Mapper
-from tools.simulation.storage import SECTORS, Lun
+from tools.simulation.storage import MIRROR_UUID, SECTORS, Lun
 
 
 @dataclass(eq=False)
@@ -153,6 +154,9 @@ class BlockLayer:
         directory = self.machine.lun(disk.name, disk.dev, lun.name, wire=wire, size=SECTORS)
         if lun.array.lio:
             self.machine.write(directory / "device/vendor", "LIO-ORG \n")
+        if labels.MD_AT in lun.labels:
+            record = f"E:ID_FS_TYPE=linux_raid_member\nE:ID_FS_UUID_ENC={UUID(bytes=MIRROR_UUID)}\n"
+            self.machine.write(f"run/udev/data/b{disk.dev}", record)
         return self.add(disk)
 
     def add_virtio(self, lun: Lun, login: str, slot: int = 1, **attributes: str) -> Device:

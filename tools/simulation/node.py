@@ -166,7 +166,7 @@ class Boot:
         for path, text in (_FILES | own).items():
             self.kernel.machine.write(path, text)
         self.kernel.machine.show_mounts(())
-        (self.host.root / "run").mkdir()
+        (self.host.root / "run").mkdir(exist_ok=True)
         node.judges.watch(self.kernel)
         self.multipathd = Multipathd(self.kernel, node.judges.check)
         self.users = Process(self.id, self.host)

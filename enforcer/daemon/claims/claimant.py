@@ -116,7 +116,8 @@ class Claimant:
         default = self._policy.now.defaults.multi_attached
         if default is not MultiAttached.LEASE:
             self._now = self._now._replace(upgraded=frozenset())
-        moving = ((free & self._now.listed.keys()) - private) | (signs.remote - booted - self._now.upgraded)
+        halves = self._note_shared_pools(free) if default is MultiAttached.LEASE else frozenset()
+        moving = halves | ((free & self._now.listed.keys()) - private) | (signs.remote - booted - self._now.upgraded)
         self._movers = frozenset(free & (moving | signs.managed) if default is MultiAttached.LEASE else ())
         self._wanted = (stay | free | luns.of_system) - self._movers
         guarded_next = signs.managed if default is MultiAttached.REFUSE else frozenset()  # if the claim has ended
@@ -125,6 +126,19 @@ class Claimant:
         self._ended_before = self._ending
         if left := private - listed - self._wanted:  # another node may wait for them, so this round withdraws them
             await self._give_up(left)
+
+    def _note_shared_pools(self, free: set[str]) -> frozenset[str]:
+        """Select the LUNs that form a pool with a shared one, or two nodes could each run a half.
+
+        They count as listed by those nodes, so they stay leased while the shared one is absent.
+        """
+        listed, found = self._now.listed, dict[str, frozenset[str]]()
+        for pool in self._signs.found.pools:
+            nodes = frozenset(x for lun in pool for x in (*listed.get(lun, ()), *self._luns.seen.get(lun, ())))
+            found |= {lun: nodes | found.get(lun, nodes) for lun in pool & free if nodes}
+        if any(listed.get(lun) != nodes for lun, nodes in found.items()):
+            self._now = self._now._replace(listed={**listed, **found})
+        return frozenset(found)
 
     async def has_lost_a_disk(self) -> bool:
         """Tell whether a local disk without a line has left since the last round, and take it out of the file."""

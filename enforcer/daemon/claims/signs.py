@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 import math
 import os
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from enforcer._hold import members, udev
@@ -15,11 +15,13 @@ from enforcer._next_boot.check import Finder, read_boot
 from enforcer.daemon.claims.stored import NO_SETS, Sets
 from enforcer.model.resource import Device
 from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.pools.lvm_raid import is_raid_leg
 from enforcer.workflow.disks.devices import Devices
 
 _NETWORKS = frozenset({"iscsi", "fc", "nvme-fabrics", "rbd"})
 _MEMBERS = ("_member", "bcache")  # blkid's types of the members of LVM, md, ZFS and bcache
 _ZFS = "zfs_member"  # no device lies above it
+_OF_POOLS = ("linux_raid_member", "btrfs", _ZFS)  # all members of one have the same UUID
 _UUIDS = ("ID_FS_UUID_ENC", "ID_PART_TABLE_UUID")
 _TABLES = ("etc/fstab", "etc/crypttab")
 _AGAIN_S = 63.0  # units and Pacemaker's stored resources change without a word
@@ -35,6 +37,7 @@ class Found(NamedTuple):
     uuids: Sets = NO_SETS
     lines: Sets = NO_SETS  # the device paths of the boot's lines that lead to each LUN
     missing: frozenset[str] = frozenset()  # and those that lead to no device
+    pools: frozenset[frozenset[str]] = frozenset()  # the LUNs of each array or pool that may run without some of them
 
 
 class Signs:
@@ -103,7 +106,7 @@ class Signs:
         moved = _luns(managed)
         parts = [resource for device, _ in led if device for resource in device.resources if resource.lun in moved]
         own = {x.lun for x in parts if not any(x.meets(resource) for each in managed for resource in each.resources)}
-        return Found(remote, booted, stacked - remote, moved - own, uuids, lines, missing)
+        return Found(remote, booted, stacked - remote, moved - own, uuids, lines, missing, _pools(told))
 
     def is_between_boots(self) -> bool:
         """Tell whether the system boots or shuts down (systemd-user-sessions(8)). Its disks may be away then."""
@@ -112,6 +115,17 @@ class Signs:
 
 def _luns(devices: Iterable[Device]) -> frozenset[str]:
     return frozenset(resource.lun for device in devices for resource in device.resources)
+
+
+def _pools(told: Sequence[tuple[Device, Mapping[str, str]]]) -> frozenset[frozenset[str]]:
+    """Group the LUNs by udev's records. The legs of LVM's RAID are known only while it runs."""
+    by_uuid: dict[str, list[Device]] = {}
+    for device, record in told:
+        if record.get("ID_FS_TYPE") in _OF_POOLS and (uuid := record.get("ID_FS_UUID_ENC")):
+            by_uuid.setdefault(uuid, []).append(device)
+    legs = {device.dev for device, _ in told if is_raid_leg(device)}
+    raids = ([device] for device, _ in told if not legs.isdisjoint(device.below))
+    return frozenset(luns for luns in map(_luns, (*by_uuid.values(), *raids)) if len(luns) > 1)
 
 
 def _by_lun(words: Iterable[tuple[Device | None, str]]) -> Sets:

@@ -1,0 +1,67 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A disk is not private if it is a half of a mirror whose other half is shared."""
+
+import pytest
+from lab_site import away, check, end, hold, restart, works
+
+from tools.simulation.play import READY_S
+from tools.simulation.scheduler import sleep
+from tools.simulation.site import Site
+from tools.simulation.steps import Step
+from tools.simulation.storage import Lun
+from tools.simulation.uses import Use
+
+
+def add_member(node, lun, kind, uuid):
+    disk = node.boot.kernel.block.add_disk(lun, node.name)
+    node.boot.kernel.machine.write(f"run/udev/data/b{disk.dev}", f"E:ID_FS_TYPE={kind}\nE:ID_FS_UUID_ENC={uuid}\n")
+    return disk
+
+
+@pytest.fixture
+def one_half_unseen(monkeypatch):
+    """node-1 has never had the first LUN."""
+    init = Site.__init__
+
+    def without_it(site, *arguments):
+        init(site, *arguments)
+        block = site.nodes[1].boot.kernel.block
+        block.remove(block.disks()[0])
+
+    monkeypatch.setattr(Site, "__init__", without_it)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_two_nodes_do_not_each_run_a_half_although_only_one_of_them_has_ever_seen_both(one_half_unseen, restarts):
+    def story(site):
+        block = site.nodes[0].boot.kernel.block
+        sleep(READY_S)
+        block.remove(block.disks()[1])
+        if restarts:
+            restart(site)
+        sleep(2 * READY_S)
+        first = hold(site, "mount")
+        assert not works(site, "mount", 1)
+        end(first)
+        assert works(site, "mount", 1)
+
+    check(story, stack="md", ruled=False)
+
+
+@pytest.mark.parametrize(
+    ("kind", "is_shared", "is_private"),
+    [("btrfs", True, False), ("zfs_member", True, False), ("zfs_member", False, True), ("ext4", True, True)],
+)
+def test_a_disk_needs_the_store_only_if_it_forms_a_pool_with_a_shared_one(kind, is_shared, is_private):
+    def story(site):
+        (one, two), other = site.nodes, Lun(8)
+        disk = add_member(one, Lun(7), kind, "1234")
+        for node in (one, two) if is_shared else (one,):
+            add_member(node, other, kind, "1234")
+        sleep(4 * READY_S)
+        assert Use(site, Step("open"), disk).worked()
+        sleep(READY_S)
+        with away(one):
+            assert Use(site, Step("open"), disk).worked() is is_private
+
+    check(story, ruled=False)
