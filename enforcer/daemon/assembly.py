@@ -129,7 +129,6 @@ async def put_together(
     kernel = await stack.enter_async_context(gate)
     outdated_stacks = outdated_wiring.recall(base)
     devices, naming = await disks_wiring.find_devices(base, kernel, outdated_stacks)
-    outdated = outdated_wiring.wire(base, kernel.tables, devices, outdated_stacks)
     stack.push_async_callback(tasks.close)  # if the start fails before the other loops begin
     await open_store(base.store, base.store_state, Path(base.settings.paths.state_dir), tasks)
     cib = cib_wiring.make_watch(base, devices)
@@ -137,6 +136,7 @@ async def put_together(
     comparer = await contents_wiring.recall(base, kernel.tables, devices, signs)
     claimant = await claims_wiring.recall(base, devices, signs)
     await devices.classifier.resume_writing()
+    outdated = outdated_wiring.wire(base, kernel.tables, devices, outdated_stacks)
     view = make_view(base.settings, devices.resolve, base.recorder.notice, base.disks, cib.hear)
     outside.push_async_callback(view.close)
     files = Files(base.settings, lambda: configuration.taken, audit_only=start.audit_only)
