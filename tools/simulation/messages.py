@@ -30,11 +30,10 @@ RESTORED = "restored"  # etcd has gone back in time
 GATEWAYS = "gateways"  # the nodes reach a LUN by gateways that keep separate reservations
 HIDDEN_PATHS = "hidden-paths"  # a hypervisor has two paths behind a guest's disk
 VIRTIO = "virtio"  # a virtio disk is used
+NAMED = "named"  # a disk in use has got a content name, and has a lease for that only after the next round
 ANYWHERE = "anywhere "  # before a cause that may be on another node
 THERE = "there "  # before a cause on the node whose name begins the warning
 FALSE_REFUSALS = ("does not know has mounted", "which is not ours", "an internal error")
-# A mounted disk whose content name changes has a lease for its new name only after the next round.
-_RENAMED = r"^a superblock without a live lease was refused \(device 254:"
 _HELD_UP = ("stop-daemon", "starve", "slow-state")
 _SESSION = (NO_SESSION, "kill-keeper", "stop-keeper")
 _STORE = (network.TROUBLE, *_HELD_UP, *_SESSION)
@@ -63,8 +62,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "no reservation is used: .* uses .* without a lease": (ANYWHERE + "older-use", ANYWHERE + LAPSE),
     "no reservation is used: the hypervisor has more paths": (HIDDEN_PATHS,),
     "the storage does not show the key of": (GATEWAYS,),
-    _RENAMED: (VIRTIO,),
-    "^a superblock without a live lease was refused": ("older-use", LAPSE, *_STORE),
+    "^a superblock without a live lease was refused": ("older-use", NAMED, LAPSE, *_STORE),
     "promises no cut: the keeper has not renewed the session": _STORE,
     "^a refused mount joined a live superblock": ("fsconfig",),
     "^not released within|got no verdict in time": (*_STORE, *_DISKS, "slow-look"),
@@ -105,9 +103,9 @@ def is_untrue(text: str, kernel: Kernel, boots: Collection[Kernel]) -> bool:
     in_time = time.monotonic_ns() < kernel.gate.deadline_ns()
     if text.endswith("promises no cut: the keeper has not renewed the session"):
         return in_time
-    if text.startswith("a superblock without a live lease") and not re.match(_RENAMED, text):
+    if text.startswith("a superblock without a live lease"):
         unleased = kernel.conditions.had((UNLEASED,), _REPORT_S) or any(file.unprotected for file in used)
-        return in_time and not (unleased or kernel.conditions.had((LAPSE,), AFTER_S))
+        return in_time and not (unleased or kernel.conditions.had((LAPSE, NAMED), AFTER_S))
     if "has stopped, but keeps its lease" in text:
         return any(file.mirror for file in used)
     if "its uses there are stopped" in text:

@@ -4,14 +4,17 @@
 from __future__ import annotations
 
 import logging
+import re
 from pathlib import Path
 
 from tools.simulation.block import File
 from tools.simulation.etcd import Etcd
 from tools.simulation.judges import Judges
+from tools.simulation.kernel import Kernel
+from tools.simulation.messages import NAMED
 from tools.simulation.network import Network
 from tools.simulation.node import Node
-from tools.simulation.scheduler import Thread, world
+from tools.simulation.scheduler import Process, Thread, world
 from tools.simulation.storage import Setup, make_luns, make_nameless
 
 
@@ -57,5 +60,11 @@ class _Log(logging.Handler):
         if record.exc_info:
             world.wrong("exception", f"{process.name}: {self.format(record)}")
         elif record.levelno >= logging.WARNING:
-            kernel = next(kernel for kernel in self._judges.kernels if kernel.host is process.host)
-            self._judges.warning(kernel, record.getMessage())
+            self._judges.warning(self._kernel(process), record.getMessage())
+        elif named := re.search(r":(vd.) has the name", record.getMessage()):
+            kernel = self._kernel(process)
+            if any(file.device.name == named[1] for file in kernel.block.files):
+                kernel.conditions.note(NAMED)
+
+    def _kernel(self, process: Process) -> Kernel:
+        return next(kernel for kernel in self._judges.kernels if kernel.host is process.host)

@@ -99,12 +99,13 @@ class Use:
         They also wait for the end of the claims that they made while the first node could not list its disks.
         """
         first = self._site.nodes[0].boot
-        if self._site.setup.install_s and not self._step.nameless and first.id.endswith(".1") and first.host.on:
+        if self._site.setup.install_s and not self._step.nameless:
+            is_installing = first.id.endswith(".1") and first.host.on
             if self._boot is first:
-                return True
+                return is_installing or self._kernel.gate.enforces
             older = (file for file in first.kernel.block.files if file.unprotected and file.writes and file.device.lun)
             claims = (self._site.judges.has_claimed(self._kernel, lun) for lun in self._site.luns)
-            if not first.kernel.gate.enforces or any(older) or any(claims):
+            if any(claims) or (is_installing and (any(older) or not first.kernel.gate.enforces)):
                 return False
         return self._kernel.gate.enforces
 
