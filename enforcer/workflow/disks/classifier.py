@@ -11,7 +11,8 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import replace
 
 from enforcer.kernel.abi import GuardFlag
-from enforcer.model.resource import UNKNOWN_TRANSPORT, Device, DevNum
+from enforcer.model.disk_content import is_content_name
+from enforcer.model.resource import UNKNOWN_TRANSPORT, Device, DevNum, ResourceId
 from enforcer.model.volumes import lies_on_volumes
 from enforcer.policy.engine import guards
 from enforcer.policy.loops import against_loops
@@ -39,6 +40,10 @@ def _still_attached(now: Device, before: Device) -> frozenset[str]:
     if not before.all_transports:
         return now.all_transports
     return before.all_transports | (now.all_transports - {UNKNOWN_TRANSPORT})
+
+
+def _has_name(resource: ResourceId) -> bool:
+    return not is_node_only(resource.lun)
 
 
 class Classifier:
@@ -148,6 +153,8 @@ class Classifier:
         if before is not None and self._uses.in_use(dev) and not moved:
             # what is used of it now was taken before it lost its paths
             resources = tuple(sorted({*device.resources, *before.own.resources}))
+            if any(is_content_name(r.lun) for r in before.own.resources) and not any(map(_has_name, device.resources)):
+                resources = before.own.resources  # it has turned out to be a copy, and its lease still covers the use
             extents = tuple(sorted(dict((*before.device.extents, *device.extents)).items()))
             aliases = device.aliases or before.device.aliases
             unknown = device.lun_unknown and before.device.lun_unknown
