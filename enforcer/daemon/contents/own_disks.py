@@ -42,6 +42,7 @@ class OwnDisk:
     place: str = ""  # these two only without an identity
     generation: object = None
     is_apart: bool = False  # it is not compared now, but a boot finds it without its swap or its volumes
+    has_enforced_part: bool = False  # a rule refuses that part, so the disk has never been open
 
     @property
     def name(self) -> str:
@@ -93,13 +94,14 @@ class OwnDisks:
         if self._has_rule(disks[0], has_name) or self._is_removable(disks[0]):
             return  # most LUNs of a large node end here
         stack = [*disks, *(each for disk in disks for each in self._devices.above(disk.dev))]
-        known = (x.device for x in map(self._devices.known.get, (each.dev for each in stack)) if x)
-        is_apart = any((each.system and not has_name) or self._has_rule(each, has_name) for each in known)
+        known = [*filter(None, map(self._devices.known.get, (each.dev for each in stack)))]
+        is_apart = any((x.device.system and not has_name) or self._has_rule(x.device, has_name) for x in known)
         if is_apart and (has_name or not is_node_only(lun)):
             return
         below_drbd = any(each.name.startswith("drbd") for each in stack)
         place = self._place(disks[0]) if is_node_only(lun) else ("", None)
-        yield OwnDisk(lun, disks, frozenset(each.dev for each in stack), below_drbd, *place, is_apart)
+        is_enforced = any(each.guarding.rule and each.guarding.enforced_by for each in known)
+        yield OwnDisk(lun, disks, frozenset(each.dev for each in stack), below_drbd, *place, is_apart, is_enforced)
 
     def _has_rule(self, device: Device, has_name: bool) -> bool:
         """A rule for all disks says nothing of this one. And a rule that leases a disk needs the name that it has."""

@@ -187,7 +187,8 @@ class TrackedDisks:
             disk.record = Record(disk.record.id, each.own.lun, each.own.place, below_drbd=disk.record.below_drbd)
             return
         if each.own.is_apart and not disk.record.name:
-            disk.record = replace(disk.record, uuids=found.uuids, claimed=bool(found.uuids), contested=False)
+            claimed = bool(found.uuids) and not each.own.has_enforced_part
+            disk.record = replace(disk.record, uuids=found.uuids, claimed=claimed, contested=False)
             return
         untouched = not (touched or each.touched or self._own.is_used(each.own) or each.own.lun in self._from_before)
         self._from_before.discard(each.own.lun)

@@ -264,7 +264,7 @@ class Classifier:
     def drop(self, dev: DevNum) -> None:
         """Forget a device that is gone from sysfs, whatever still has it open."""
         self._uses.note(dev, "")
-        if known := self._catalogue.known.get(dev):
+        if (known := self._catalogue.known.get(dev)) and not known.device.below:
             self._other_nodes.compare_anew(known.device)  # the next disk may get its kernel name
         self._catalogue.drop(dev)
         self._coming.pop(dev, None)

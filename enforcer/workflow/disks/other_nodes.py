@@ -51,7 +51,7 @@ class OtherNodes:
 
     def compare_anew(self, disk: Device) -> None:
         """Let a disk without an identity wait for the next look of the comparison, whatever ``compared`` says."""
-        if self.compared is not None and not disk.below:
+        if self.compared is not None:
             self.unnoticed.update({r.lun: object() for r in disk.resources if is_node_only(r.lun)})
 
     def learn(self, seen: Mapping[str, frozenset[str]], names: OtherNames) -> None:

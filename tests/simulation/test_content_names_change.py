@@ -1,0 +1,45 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A disk without an identity loses its content name or its rule. That opens no shared disk, and refuses no copy."""
+
+from lab_site import check
+from test_contents import SETTLE_S, attach, mount, set_policy
+
+from enforcer.model.resource import DevNum
+from tools.rig import labels
+from tools.simulation.block import Device
+from tools.simulation.scheduler import sleep
+from tools.simulation.steps import Step
+from tools.simulation.storage import TemplateLun
+from tools.simulation.uses import Use
+
+RULE = '[[rule]]\nid = "part"\nmode = "enforce"\non = ["mount", "write-open"]\nmatch = { device = ["/dev/vdb1"] }\n'
+
+
+def test_a_mounted_copy_can_be_mounted_again_at_each_moment_while_it_loses_its_name():
+    def story(site):
+        here, there = (attach(node, TemplateLun(7 + number)) for number, node in enumerate(site.nodes))
+        sleep(SETTLE_S)
+        assert mount(site, 0, here).began
+        copy = Use(site, Step("mount", 1, for_s=1000), there)
+        for _ in range(5 * SETTLE_S):
+            assert Use(site, Step("fsconfig"), here).worked()
+            sleep(0.1)
+        assert copy.began
+
+    check(story)
+
+
+def test_a_shared_disk_stays_closed_when_the_rule_for_its_partition_goes():
+    def story(site):
+        (one, two), lun = site.nodes, TemplateLun()
+        lun.partitions = [(labels.FIRST, 4096)]
+        set_policy(two, RULE)
+        block, disk = two.boot.kernel.block, attach(two, lun)
+        block.machine.part("vdb", 1, "254:17", start=labels.FIRST, size=4096)
+        part = block.add(Device("vdb1", DevNum(254, 17), lun, labels.FIRST, 4096, "p1", below=[disk]))
+        sleep(SETTLE_S)
+        assert mount(site, 0, attach(one, lun)).began and mount(site, 1, part).error
+        set_policy(two, "")
+        assert mount(site, 1, part).error
+
+    check(story, ruled=False)
