@@ -71,7 +71,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "is kept: .* could not be written back: it is down, and has dirty pages": (CUT,),
     "is kept: a member of the btrfs .* has vanished": ("disk-gone", CUT),
     "promises no cut: no disk of wwn": (CUT,),
-    "promises no cut: vd. is not a SCSI disk": (VIRTIO,),
+    "promises no cut: (vd. is not a SCSI disk|no disk of content-)": (VIRTIO,),
     "no reservation is used: it has no live path": (UNATTACHED,),
     "no reservation is used: the storage or a hypervisor aborts": (NO_PR_HELPER,),
     "no path of its map confirms its key": _DISKS,
