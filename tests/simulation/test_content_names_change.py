@@ -4,9 +4,11 @@
 from lab_site import check
 from test_contents import SETTLE_S, attach, mount, set_policy
 
+from enforcer.daemon.contents.tracked_disks import TrackedDisks
 from enforcer.model.resource import DevNum
 from tools.rig import labels
 from tools.simulation.block import Device
+from tools.simulation.conditions import Fault
 from tools.simulation.scheduler import sleep
 from tools.simulation.steps import Step
 from tools.simulation.storage import TemplateLun
@@ -43,3 +45,19 @@ def test_a_shared_disk_stays_closed_when_the_rule_for_its_partition_goes():
         assert mount(site, 1, part).error
 
     check(story, ruled=False)
+
+
+def test_a_copy_that_loses_its_name_while_its_lease_is_granted_is_mounted(monkeypatch):
+    def story(site):
+        two = site.nodes[1]
+        _, there = (attach(node, TemplateLun(7 + number)) for number, node in enumerate(site.nodes))
+        sleep(SETTLE_S)
+        with two.conditions.under(Fault("late-answers", 2, "grant")):
+            copy = Use(site, Step("mount", 1), there)
+            assert two.conditions.wait_for("grant", 5)
+            monkeypatch.setattr(TrackedDisks, "names", lambda _: {})
+            new = attach(two, TemplateLun(9, uuid=b"new"), slot=2)
+            Use(site, Step("mount", 1), new)  # this applies the names at once
+            assert copy.worked(), two.refusals
+
+    check(story)

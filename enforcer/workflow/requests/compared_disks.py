@@ -91,13 +91,13 @@ class ComparedDisks:
     async def unless_copy(self, request: Request, refusal: Verdict) -> Verdict | None:
         """Compare again after a refusal for another node's lease, because its use may have told two copies apart.
 
-        Returns None if a disk has lost its name by that, so that the request must be judged anew.
+        Returns None if a disk has lost its name, by that or during the grant, so that the request must be judged anew.
         """
         doubts, found = self._doubts, request.found
         if doubts is None or found.device is None:
             return refusal
         devices = (found.device, *found.others)
-        if unsure := [each for each in devices if doubts.compare_again(each)]:
+        if unsure := [each for each in devices if refusal.blocking and doubts.compare_again(each)]:
             remedy = f"{unsure[0].name} has the same content as that node's disk; {_PRIVATE}"
             refusal = replace(refusal, remedy="; ".join(filter(None, (refusal.remedy, remedy))))
             self._store.hurry()

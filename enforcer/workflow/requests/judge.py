@@ -182,10 +182,10 @@ class Judge:
                 self._resolver.let_load(request)
 
     async def _last_verdict(self, request: Request) -> Verdict:
-        """Begin anew if the disk that another node holds turns out to be only a copy of this one."""
+        """Begin anew if a refused disk turns out to be only a copy of another node's."""
         for _ in range(_MOST_COPIES):
             verdict = await self._first_verdict(request)
-            if not verdict.blocking or verdict.effect is not Effect.REFUSE:
+            if verdict.effect is not Effect.REFUSE:
                 return verdict
             if refusal := await self._compared_disks.unless_copy(request, verdict):
                 return refusal
