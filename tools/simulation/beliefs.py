@@ -48,7 +48,11 @@ class Beliefs:
         for key, lease in leases.items():
             lun, part, *_ = key.split("/")
             name = lease["boot_id"], key
-            self._grants[name] = before.get(name) or _Grant(lun, part, world.now, bool(lease.get("handover")))
+            # Under the lease of a whole disk in use, nobody else can have written to a part of it.
+            used = bool(part) and any(
+                x.used and (b, x.lun, x.part) == (name[0], lun, "") for (b, _), x in before.items()
+            )
+            self._grants[name] = before.get(name) or _Grant(lun, part, world.now, bool(lease.get("handover")), used)
         for kernel in kernels:
             for file in filter(_is_use, kernel.block.files):
                 for grant in self._covering(kernel, file.device):

@@ -226,6 +226,7 @@ class Judges:
         marks = {mark.host for lun in self._luns for mark in lun.marks.values()}
         self.counts["vetoes"] += f"mounted on {STRANGER}" in reason
         is_own = kernel.node in marks and f"mounted on {kernel.node}" in reason
+        is_own &= "for a scan of all processes" not in reason  # until that ends, the mark may be a clone's
         remapped = "the array has put" in reason and not self._had(kernel, messages.REMAPPED)
         if is_own or remapped or any(words in reason for words in messages.FALSE_REFUSALS):
             world.wrong("false-veto", f"{kernel.boot_id}: {reason}")

@@ -56,7 +56,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "the lease store went back in time": (RESTORED,),
     "is not handed over to": (ANYWHERE + "migrate",),
     "is not handed over to .*: the lease store did not answer": _HELD_UP,
-    "no reservation is used: it was in use here before": ("older-use", "older-reader", "unreserved", CLAIMED),
+    "no reservation is used: it was in use here before": ("older-use", "older-reader", "unreserved", CLAIMED, LAPSE),
     "no reservation is used: .* uses it without a reservation": (ANYWHERE + "unreserved",),
     "no reservation is used: the system of .* lives on": (ANYWHERE + SYSTEM,),
     "no reservation is used: .* uses .* without a lease": (ANYWHERE + "older-use", ANYWHERE + LAPSE),
@@ -83,6 +83,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "^IN USE WITHOUT A LEASE: vd. is in use here, and the lease store": _STORE,  # the use has begun under a claim
     "^IN USE ON TWO NODES": (ANYWHERE + OUSTED,),
     " is outdated: it ran here without a lease": (OUSTED,),
+    "^over: vd. is in use here, and the lease store": _STORE,
     "^over: ": ("older-use", ANYWHERE + LAPSE, ANYWHERE + OUSTED),
     "in use here on .*, has no lease": ("older-use", "grow", LAPSE),
     "^cannot save the last seen state of etcd .* holds the lock": (*_HELD_UP, "stop-keeper"),
