@@ -125,7 +125,9 @@ class _Open(OpenDisk):
         while self._conditions.hit(("hung-disks",), command):
             sleep(0.25)
         is_io = command in ("sectors", "flush")
-        while is_io and self._is_held_back():
+        was_held = False
+        while is_io and (self._is_held_back() or (was_held and self._is_queued())):
+            was_held = True
             sleep(0.25)
         dice = world.thread.process.dice
         paths = self._device.active_paths() or ([] if is_io else self._device.paths())
@@ -136,6 +138,11 @@ class _Open(OpenDisk):
     def _is_held_back(self) -> bool:
         """The kernel repeats its own I/O while the port is in transition."""
         return not self._device.active_paths() and any(x.port_state == TRANSITIONING for x in self._device.paths())
+
+    def _is_queued(self) -> bool:
+        """With queue_if_no_path, a map keeps the I/O that its last path has failed."""
+        mapper = self._block.mapper
+        return mapper.queues and self._device.dev in mapper.multipath and not self._device.active_paths()
 
     def read(self, offset: int, length: int) -> bytes:
         if (offset, length) == (0, HEAD_BYTES):
