@@ -24,7 +24,7 @@ _VENV = "python3 -m venv /opt/mount-enforcer, and install it there"
 _WHILE_OFF = "Nothing was started, and the gate is switched off. Before you go on: {}"
 _NEXT = f"""Nothing was started. One of these commands protects this node:
   enforcer setup --etcd URL... --cluster NAME
-  enforcer setup --pair DISK --host-id N --reserve WWN
+  enforcer setup --pair DISK --host-id 1 --reserve WWN
   enforcer setup --kubernetes
 For another store, write settings and policy (docs/installing.md), and then:
   enforcer doctor --strict
