@@ -55,6 +55,7 @@ class Kernel:
             judge=None, find=self.find, pass_carrier=None, decide=None, possible=None, reach=None, choose=None
         )
         stage.await_path, stage.wait = None, self.find
+        stage.unless_copy = lambda _, refusal: asyncio.sleep(0, refusal)
         nothing = Preparation(policy, stage, self.find, stage)
         stages = Judge(stage, stage, stage, stage, stage, VolumeStages(), new_disks=stage, compared_disks=stage)
         judge = AnswerInTime(stages, nothing, policy, devices, "etcd")
