@@ -79,7 +79,9 @@ argument_specs:
         type: raw
         default: []
       mount_enforcer_add_luns:
-        description: Whether shared LUNs without a rule get a generated one, which the policy of set-up does not need. It has no effect with mount_enforcer_policy.
+        description: >-
+          Whether shared LUNs without a rule get a generated one, which the policy of set-up does not need.
+          It has no effect with mount_enforcer_policy.
         type: raw
         default: false
       mount_enforcer_fstab:
