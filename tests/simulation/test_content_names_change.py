@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """A disk without an identity loses its content name or its rule. That opens no shared disk, and refuses no copy."""
 
+from lab_contents import SETTLE_S, attach, mount, set_policy
 from lab_site import check
-from test_contents import SETTLE_S, attach, mount, set_policy
 
 from enforcer.daemon.contents.tracked_disks import TrackedDisks
 from enforcer.model.resource import DevNum

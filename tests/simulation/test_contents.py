@@ -3,12 +3,27 @@
 
 import asyncio
 import errno
-import os
 import random
 import struct
 
 import pytest
-from lab_site import TTL_S, ask, away, check, end, leases, records, restart
+from lab_contents import (
+    RULE,
+    SEEDS,
+    SETTLE_S,
+    attach,
+    attach_by_wwn,
+    boot,
+    findings,
+    mount,
+    moves,
+    only_defaults,
+    refusal,
+    set_policy,
+    shared,
+    watch_reads,
+)
+from lab_site import TTL_S, ask, away, check, end, leases, restart
 
 from enforcer.daemon.contents.own_disks import OwnDisks
 from enforcer.kernel.abi import GuardState
@@ -16,87 +31,10 @@ from enforcer.storage.all_devices import all_devices
 from tools.rig import labels
 from tools.simulation.conditions import Fault
 from tools.simulation.play import READY_S
-from tools.simulation.scheduler import sleep, until, world
+from tools.simulation.scheduler import sleep, world
 from tools.simulation.steps import Step
 from tools.simulation.storage import TemplateLun
 from tools.simulation.uses import Use
-
-RULE = '[[rule]]\nid = "own"\nmode = "off"\non = ["mount", "write-open"]\nmatch = { device = ["/dev/vdb"] }\n'
-SETTLE_S = 15
-SEEDS = range(int(os.environ.get("CONTENT_SEEDS", 2)))
-KINDS = ("ext4", "xfs", "btrfs", "lvm")
-
-
-def attach(node, lun, slot=1, serial=""):
-    return node.boot.kernel.block.add_virtio(lun, node.name, slot, serial=serial)
-
-
-def attach_by_wwn(node, lun):
-    return node.boot.kernel.block.add_disk(lun, node.name)
-
-
-def only_defaults(site, default="refuse"):
-    """Remove the rule for all disks with a WWN."""
-    for node in site.nodes:
-        (node.place / "policy.d/50-san.toml").write_text(f'[defaults]\nmulti_attached = "{default}"\n')
-        ask(node, "policy-reload")
-
-
-def shared(site, lun):
-    disks = [attach(node, lun) for node in site.nodes]
-    sleep(SETTLE_S)
-    return disks
-
-
-def boot(node, lun, slot=1):
-    """Switch a node on whose disk is there before its daemon, and return that disk."""
-    node.power_off()
-    node.power_on(install=False)
-    disk = attach(node, lun, slot)
-    node.boot.install()
-    sleep(READY_S)
-    return disk
-
-
-def mount(site, number, disk):
-    use = Use(site, Step("mount", number, for_s=1000), disk)
-    assert until(lambda: use.began or use.error, 30, every_s=0.01)
-    return use
-
-
-def refusal(site, number, disk):
-    assert mount(site, number, disk).error
-    sleep(0.5)
-    return [each for each in records(site.nodes[number]) if each.get("effect") == "refuse"][-1]
-
-
-def moves(site, one, two):
-    """Mount the disk on the first node and then on the second, and never on both."""
-    first = mount(site, 0, one)
-    assert first.began and mount(site, 1, two).error == errno.EBUSY
-    sleep(SETTLE_S)
-    assert mount(site, 1, two).error == errno.EBUSY
-    end(first)
-    second = mount(site, 1, two)
-    assert second.began and mount(site, 0, one).error == errno.EBUSY
-    end(second)
-
-
-def watch_reads(*luns):
-    """Return a list that gets each reading from now on."""
-    reads = []
-    for lun in luns:
-        lun.read = lambda *place, read=lun.read: reads.append(place) or read(*place)
-    return reads
-
-
-def findings(node):
-    return {each["code"]: each for each in ask(node, "status")["findings"]}
-
-
-def set_policy(node, text):
-    (node.place / "policy.d/40-own.toml").write_text(text)
-    ask(node, "policy-reload")
 
 
 @pytest.mark.parametrize("kind", ["btrfs", "lvm"])
@@ -131,24 +69,6 @@ def test_of_nodes_that_get_a_nameless_disk_and_mount_it_exactly_one_does(seed):
         sleep(SETTLE_S)
         end(uses[winner])
         assert mount(site, winner - 1, disks[(winner - 1) % len(disks)]).began
-
-    check(story, nodes=2 + seed % 2)
-
-
-@pytest.mark.parametrize("seed", SEEDS)
-def test_nodes_that_get_copies_and_mount_them_all_do(seed):
-    def story(site):
-        dice, uses = random.Random(seed), []
-
-        def come(number):
-            sleep(dice.choice([0, 0.01, 1, 4]) * dice.random())
-            disk = attach(site.nodes[number], TemplateLun(7 + number))
-            sleep(dice.choice([0, 0.01, 1, 4]) * dice.random())
-            uses.append(mount(site, number, disk))
-
-        for thread in [node.boot.users.spawn(lambda n=n: come(n)) for n, node in enumerate(site.nodes)]:
-            thread.join()
-        assert all(use.began for use in uses)
 
     check(story, nodes=2 + seed % 2)
 
@@ -337,116 +257,6 @@ def test_a_disk_is_private_again_when_the_other_node_is_retired():
     check(story)
 
 
-def test_a_backup_host_mounts_an_untouched_snapshot_with_its_own_wwn_beside_production():
-    def story(site):
-        only_defaults(site)
-        disks = [attach_by_wwn(node, TemplateLun(7 + number, "btrfs")) for number, node in enumerate(site.nodes)]
-        sleep(SETTLE_S)
-        assert all(mount(site, number, disks[number]).began for number in (1, 0)) and leases(site.nodes[0]) == []
-
-    check(story)
-
-
-def test_a_snapshot_with_its_own_wwn_does_not_join_a_disk_that_has_two_names():
-    def story(site):
-        only_defaults(site)
-        lun = TemplateLun(kind="btrfs")
-        here, there = attach_by_wwn(site.nodes[0], lun), attach(site.nodes[1], lun)
-        sleep(SETTLE_S)
-        snapshot = attach_by_wwn(site.nodes[2], TemplateLun(8, "btrfs"))
-        sleep(SETTLE_S)
-        assert mount(site, 2, snapshot).began
-        moves(site, here, there)
-
-    check(story, nodes=3)
-
-
-@pytest.mark.parametrize("backup_first", [False, True])
-def test_a_backup_host_mounts_a_nameless_snapshot_and_production_stays_protected(backup_first):
-    def story(site):
-        lun = TemplateLun()
-        here, there, snapshot = (
-            attach(node, x) for node, x in zip(site.nodes, (lun, lun, TemplateLun(8)), strict=True)
-        )
-        sleep(SETTLE_S)
-        first = None if backup_first else mount(site, 0, here)
-        assert mount(site, 2, snapshot).began
-        first and end(first)
-        moves(site, here, there)
-
-    check(story, nodes=3)
-
-
-@pytest.mark.parametrize("kind", KINDS)
-def test_template_copies_mount_side_by_side_once_they_differ_and_then_need_no_store(kind):
-    def story(site):
-        luns = [TemplateLun(7, kind), TemplateLun(8, kind)]
-        disks = [attach(node, lun) for node, lun in zip(site.nodes, luns, strict=True)]
-        sleep(SETTLE_S)
-        first = mount(site, 0, disks[0])
-        if kind == "btrfs":
-            assert 'a rule with mode = "off" opens it' in refusal(site, 1, disks[1])["remedy"]
-            luns[0].write()
-            sleep(SETTLE_S)
-        second = mount(site, 1, disks[1])
-        assert first.began and second.began
-        sleep(SETTLE_S)
-        end(first)
-        sleep(SETTLE_S)
-        assert leases(site.nodes[0]) == []
-        with away(site.nodes[0]):
-            assert mount(site, 0, disks[0]).began and mount(site, 0, boot(site.nodes[0], luns[0])).began
-
-    check(story)
-
-
-def test_the_rule_for_a_private_disk_opens_an_untouched_copy():
-    def story(site):
-        disks = [attach(node, TemplateLun(7 + number, "btrfs")) for number, node in enumerate(site.nodes)]
-        sleep(SETTLE_S)
-        assert mount(site, 0, disks[0]).began and mount(site, 1, disks[1]).error
-        set_policy(site.nodes[1], RULE)
-        assert mount(site, 1, disks[1]).began
-
-    check(story)
-
-
-@pytest.mark.parametrize("is_copy", [False, True])
-def test_a_disk_that_changes_between_any_two_readings_is_told_from_a_copy(is_copy):
-    def story(site):
-        lun = TemplateLun(kind="xfs")
-        first = mount(site, 0, attach(site.nodes[0], lun))
-
-        def write():
-            while not first.thread.ended:
-                lun.write()
-                sleep(0.02)
-
-        site.nodes[0].boot.users.spawn(write)
-        there = attach(site.nodes[1], TemplateLun(8, "xfs") if is_copy else lun)
-        assert mount(site, 1, there).began is is_copy
-        assert bool(leases(site.nodes[0])) is not is_copy
-
-    check(story)
-
-
-def test_two_uses_of_disks_that_look_alike_go_on_and_are_a_finding_until_they_differ():
-    def story(site):
-        luns = [TemplateLun(7, "btrfs"), TemplateLun(8, "btrfs")]
-        for number, node in enumerate(site.nodes):
-            set_policy(node, RULE)
-            assert mount(site, number, attach(node, luns[number])).began
-        for node in site.nodes:
-            set_policy(node, "")
-        sleep(SETTLE_S)
-        assert "disks-alike" in findings(site.nodes[0]) and leases(site.nodes[0]) == []
-        luns[0].write()
-        sleep(SETTLE_S)
-        assert [findings(node) for node in site.nodes] == [{}, {}]
-
-    check(story)
-
-
 def test_a_disk_with_neither_identity_nor_uuid_stays_open_and_is_named_until_a_node_formats_it():
     def story(site):
         lun = TemplateLun(uuid=b"")
@@ -505,58 +315,6 @@ def test_idle_rounds_neither_write_to_the_store_nor_read_the_disks(is_copy):
         assert (reads, site.etcd.records("seen/")) == ([], seen)
 
     check(story)
-
-
-def test_a_standby_that_gets_its_disk_again_takes_over_although_the_node_of_a_proven_copy_is_off():
-    def story(site):
-        (one, two, backup), lun = site.nodes, TemplateLun()
-        here, there = attach(one, lun), attach(two, lun)
-        sleep(SETTLE_S)
-        assert mount(site, 0, here).began and mount(site, 2, attach(backup, TemplateLun(8))).began
-        sleep(SETTLE_S)
-        backup.power_off()
-        two.boot.kernel.block.remove(there)
-        sleep(SETTLE_S)
-        there = attach(two, lun)
-        sleep(2 * SETTLE_S)
-        one.power_off()
-        sleep(2 * TTL_S)
-        ask(two, "fence-confirm", node=one.name, boot_id=one.boot.id)
-        assert mount(site, 1, there).began, refusal(site, 1, there)["reason"]
-
-    check(story, nodes=3)
-
-
-def test_a_standby_that_gets_the_copy_of_a_silent_node_in_place_of_its_disk_is_refused():
-    def story(site):
-        (one, two, backup), lun, snapshot = site.nodes, TemplateLun(), TemplateLun(8)
-        here, there = attach(one, lun), attach(two, lun)
-        sleep(SETTLE_S)
-        assert mount(site, 0, here).began and mount(site, 2, attach(backup, snapshot)).began
-        sleep(SETTLE_S)
-        with away(backup):
-            two.boot.kernel.block.remove(there)
-            sleep(2 * TTL_S)
-            there = attach(two, snapshot)
-            sleep(2 * SETTLE_S)
-            assert mount(site, 1, there).error
-
-    check(story, nodes=3)
-
-
-def test_a_backup_host_mounts_a_snapshot_while_the_standby_is_off():
-    def story(site):
-        (one, two, backup), lun = site.nodes, TemplateLun()
-        here, _ = attach(one, lun), attach(two, lun)
-        sleep(SETTLE_S)
-        assert mount(site, 0, here).began
-        two.power_off()
-        sleep(2 * TTL_S)
-        snapshot = attach(backup, TemplateLun(8))
-        sleep(4 * SETTLE_S)
-        assert mount(site, 2, snapshot).began, refusal(site, 2, snapshot)["reason"]
-
-    check(story, nodes=3)
 
 
 def test_a_third_node_is_refused_a_leased_disk_that_its_holder_has_not_read_since_a_restart(monkeypatch):

@@ -4,8 +4,8 @@
 import asyncio
 
 import pytest
+from lab_contents import RULE, SETTLE_S, attach, boot, mount, set_policy
 from lab_site import TTL_S, ask, away, check, end, restart
-from test_contents import RULE, SETTLE_S, attach, boot, mount, set_policy
 
 from enforcer.daemon._hold import notes
 from enforcer.daemon.claims.signs import Signs

@@ -6,8 +6,8 @@ import contextlib
 import time
 
 import pytest
+from lab_contents import SETTLE_S, attach, mount, only_defaults, shared
 from lab_site import TTL_S, ask, away, check, end, restart
-from test_contents import SETTLE_S, attach, mount, only_defaults, shared
 from test_contents_at_boot import boot_with, fence, forgive, visit
 
 from enforcer._hold import listing, switch
