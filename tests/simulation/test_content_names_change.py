@@ -2,7 +2,7 @@
 """A disk without an identity loses its content name or its rule. That opens no shared disk, and refuses no copy."""
 
 from lab_contents import SETTLE_S, attach, mount, set_policy
-from lab_site import check
+from lab_site import check, end
 
 from enforcer.daemon.contents.tracked_disks import TrackedDisks
 from enforcer.model.resource import DevNum
@@ -61,3 +61,26 @@ def test_a_copy_that_loses_its_name_while_its_lease_is_granted_is_mounted(monkey
             assert copy.worked(), two.refusals
 
     check(story)
+
+
+def mounted_copy(site, lun):
+    """Mount a disk on node-0 under a content name, which it then loses."""
+    here, there = attach(site.nodes[0], lun), attach(site.nodes[1], TemplateLun(8))
+    sleep(SETTLE_S)
+    first = mount(site, 0, here)
+    assert first.began and mount(site, 1, there).began
+    sleep(SETTLE_S)
+    return first
+
+
+def test_a_mounted_copy_that_has_lost_its_name_is_refused_to_a_node_that_gets_this_very_disk():
+    def story(site):
+        first = mounted_copy(site, lun := TemplateLun(7))
+        third = attach(site.nodes[2], lun)
+        assert mount(site, 2, third).error
+        sleep(SETTLE_S)
+        assert mount(site, 2, third).error
+        end(first)
+        assert mount(site, 2, third).began
+
+    check(story, nodes=3)

@@ -219,11 +219,16 @@ class Comparer:
                 devices.content_names = names
                 for lun in sorted(renamed):
                     log.info("%s has %s", lun, f"the name {names[lun]}" if lun in names else "no content name any more")
-                    await devices.look_at(devices.catalogue.numbers_on(lun))
+                    await devices.look_at(self._numbers_on(lun))
             await self._guard(Compared(nameless, waiting, contested))
             await self._end_waits(noticed)
             await devices.judge_again(self._with_old_names())
         await self._write_soon()
+
+    def _numbers_on(self, lun: str) -> list[DevNum]:
+        """A copy in use has only the content name that it has lost, so the catalogue does not find it by its LUN."""
+        each = self._tracked.all.get(lun)
+        return sorted({*self._devices.catalogue.numbers_on(lun), *(each.own.devices if each else ())})
 
     async def _guard(self, now: Compared) -> None:
         devices = self._devices
