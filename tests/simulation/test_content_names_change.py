@@ -1,9 +1,12 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """A disk without an identity loses its content name or its rule. That opens no shared disk, and refuses no copy."""
 
-from lab_contents import SETTLE_S, attach, mount, set_policy
-from lab_site import check, end
+from lab_claims import fence
+from lab_contents import SETTLE_S, attach, boot, mount, set_policy
+from lab_site import away, check, end
 
+from enforcer.daemon.claims.signs import Signs
+from enforcer.daemon.contents.lifetimes import Lifetimes
 from enforcer.daemon.contents.tracked_disks import TrackedDisks
 from enforcer.model.resource import DevNum
 from tools.rig import labels
@@ -84,3 +87,36 @@ def test_a_mounted_copy_that_has_lost_its_name_is_refused_to_a_node_that_gets_th
         assert mount(site, 2, third).began
 
     check(story, nodes=3)
+
+
+def test_beside_pods_the_mounted_copy_of_a_line_needs_no_store_after_a_power_loss(monkeypatch):
+    make = Lifetimes.__init__
+    monkeypatch.setattr(Lifetimes, "__init__", lambda *words, has_pods: make(*words, has_pods=True))
+
+    def story(site):
+        one, lun = site.nodes[0], TemplateLun(7)
+        one.boot.kernel.machine.write("etc/fstab", "/dev/vdb /data ext4 x-enforcer\n")
+        mounted_copy(site, lun)
+        with away(one):
+            assert mount(site, 0, boot(one, lun)).began
+
+    check(story)
+
+
+def test_a_fencing_frees_a_mounted_copy_that_pacemaker_moves(monkeypatch):
+    make = Signs.__init__
+
+    def with_resource(self, devices, disks, _, cib):
+        async def managed():
+            return [x.own for x in devices.known.values() if x.own.name == "vdb"]
+
+        make(self, devices, disks, managed, cib)
+
+    monkeypatch.setattr(Signs, "__init__", with_resource)
+
+    def story(site):
+        mounted_copy(site, lun := TemplateLun(7))
+        fence(site, site.nodes[0])
+        assert mount(site, 1, attach(site.nodes[1], lun, slot=2)).began
+
+    check(story)

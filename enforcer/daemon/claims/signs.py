@@ -17,6 +17,7 @@ from enforcer.model.resource import Device
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.pools.lvm_raid import is_raid_leg
 from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.known import widened
 
 _NETWORKS = frozenset({"iscsi", "fc", "nvme-fabrics", "rbd"})
 _MEMBERS = ("_member", "bcache")  # blkid's types of the members of LVM, md, ZFS and bcache
@@ -61,13 +62,19 @@ class Signs:
         made_of = (self._devices.changes, self._cib(), await asyncio.to_thread(self._edits))
         if made_of == self._made_of and now_s < self._again_s:
             return
-        managed = [each for each in await self._managed() if not each.backing]  # each node has its own replica
-        found = await asyncio.to_thread(self._read, [each.own for each in self._devices.known.values()], managed)
+        managed = [self._as_found(x) for x in await self._managed() if not x.backing]  # each node has its own replica
+        devices = [self._as_found(each.own) for each in self._devices.known.values()]
+        found = await asyncio.to_thread(self._read, devices, managed)
         if self.is_between_boots():  # a shutdown stops the stacks, and then takes the disks away
             old = self.found
             remote, booted, stacked = old.remote | found.remote, old.booted | found.booted, old.stacked | found.stacked
             found = found._replace(remote=remote, booted=booted, stacked=stacked, managed=old.managed | found.managed)
         self.found, self._made_of, self._again_s = found, made_of, now_s + _AGAIN_S
+
+    def _as_found(self, device: Device) -> Device:
+        """Add its hardware's name to a copy in use, which has only the content name that it has lost."""
+        found = known.found if (known := self._devices.known.get(device.dev)) else None
+        return widened(device, [found]) if found and not {*found.resources} <= {*device.resources} else device
 
     async def content_of(self, lun: str) -> frozenset[str]:
         """Return the UUIDs on a local disk, or the paths of its lines if it is blank.
