@@ -13,6 +13,7 @@ from enforcer.model.lease import NodeRecord
 from enforcer.model.roster import Boot, boot_of
 from enforcer.storage.names import is_node_only
 from enforcer.workflow.contents.compared_disk import Peer, Record
+from enforcer.workflow.disks._peers import silent_and_asking
 
 
 class Found(Protocol):
@@ -98,6 +99,9 @@ class Lifetimes:
         ended = [
             x for x in now if not x.live and x.content.claimed and x.content.of_boot and x.content.uuids in waiting
         ]
+        nodes = {each.node for each in ended}
+        asking = silent_and_asking((x for x in others if x.holder.node in nodes), has_pods=self._has_pods)
+        ended = [each for each in ended if each.node in asking]
         fences = await self._fences() if ended else ()
         unfenced = {x.holder.node for x in others if x.live or x.luns_unknown or boot_of(x.holder) not in fences}
         ended = [each for each in ended if each.node not in unfenced]

@@ -68,6 +68,14 @@ def peers_in(records: Iterable[NodeRecord], here: str) -> list[Peer]:
     return [_peer(found) for node, found in by_node.items() if node != here]
 
 
+def silent_and_asking(records: Iterable[NodeRecord], *, has_pods: bool) -> dict[str, Peer]:
+    """Select the silent nodes whose next boot uses no disk unasked, so that a fencing may end a claim of theirs.
+
+    ``has_pods``: with Kubernetes, a fencing counts for each node.
+    """
+    return {x.node: x for x in peers_in(records, "") if not x.live and (has_pods or not x.may_write_unasked(()))}
+
+
 def _peer(records: list[NodeRecord]) -> Peer:
     holder = records[0].holder
     told = disk_facts.read(next((each.luns for each in records if each.luns), ()))
