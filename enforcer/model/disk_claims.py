@@ -25,6 +25,7 @@ class Claims:
     private: frozenset[str] = frozenset()  # it has claimed them, and has then seen that no other node lists them
     settled: frozenset[str] = frozenset()  # a round has shown that they are not private
     others: Mapping[str, Mapping[str, Claim]] = field(default_factory=dict)  # by LUN and node
+    fence_remedies: Mapping[str, str] = field(default_factory=dict)  # by node, if a fencing ends its claims of the boot
 
     def differences(self, before: Claims) -> set[str]:
         """Name the LUNs that must be judged again."""

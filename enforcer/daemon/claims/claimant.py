@@ -25,6 +25,7 @@ from enforcer.model.disk_facts import ANY_LUN, Published
 from enforcer.model.lease import TAKEN_OVER, NodeRecord
 from enforcer.policy.rules import MultiAttached
 from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks._peers import silent_and_asking
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.other_nodes import can_be_claimed
 
@@ -204,7 +205,7 @@ class Claimant:
             self._now = Stored(
                 lasting, private - lasting, self._contents(lasting), listed, self._now.upgraded & private
             )
-            await self._tell_devices(Claims(private, settled, claimed))
+            await self._tell_devices(Claims(private, settled, claimed, self._fence_remedies(others, claimed)))
             self._settled_for, self._is_upgrade = None if leased else state, False
         await self._file.write_soon(self._now)
 
@@ -219,6 +220,11 @@ class Claimant:
         names = {name: lun for lun in luns for name in (lun, *self._luns.other_names.get(lun, ()))}
         unsaid = Claim.OF_BOOT if self._has_pods else Claim.LASTING
         return {**await asyncio.to_thread(peers.claims_on, names, records, unsaid)}
+
+    def _fence_remedies(self, others: Sequence[NodeRecord], claimed: Mapping[str, Iterable[str]]) -> dict[str, str]:
+        nodes = {node for some in claimed.values() for node in some}
+        asking = silent_and_asking((x for x in others if x.holder.node in nodes), has_pods=self._has_pods)
+        return {node: each.fence_remedy() for node, each in asking.items()}
 
     async def _ever_listed(self, others: Sequence[NodeRecord]) -> Sets:
         """Kubernetes tells only of neighbours, so there nothing is kept."""

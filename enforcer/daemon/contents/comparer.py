@@ -298,7 +298,9 @@ class Comparer:
         disk, name = each.told, each.own.name
         if disk and disk.in_the_way:
             peer = min(disk.in_the_way, key=lambda x: x.live)
-            return Doubt(name, node=peer.node, is_silent=not peer.live)
+            is_of_boot = peer.content.claimed and peer.content.of_boot
+            fencing = self._lifetimes.fence_remedies.get(peer.node, "") if is_of_boot else ""
+            return Doubt(name, node=peer.node, is_silent=not peer.live, fence_remedy=fencing)
         if _must_wait(each):
             return Doubt(name, is_unread=not each.is_read)
         if disk and disk.record.name and _now_s() > self._looked_s.get(disk.record.name, -math.inf) + _RECENT_S:

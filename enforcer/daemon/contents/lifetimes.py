@@ -64,6 +64,7 @@ class Lifetimes:
         self._boot_id, self._tracked, self._signs, self._fences = boot_id, tracked, signs, fences
         self._has_pods = has_pods
         self._of_boot = set[str]()  # the ids of the records whose claims are to end with the boot
+        self.fence_remedies: Mapping[str, str] = {}  # by silent node, if a fencing ends its claims of the boot
 
     async def look(self, peers: Sequence[Peer]) -> None:
         """Note the signs of each disk in its record, and end the claims on absent disks that the boot does not need."""
@@ -102,6 +103,7 @@ class Lifetimes:
         nodes = {each.node for each in ended}
         asking = silent_and_asking((x for x in others if x.holder.node in nodes), has_pods=self._has_pods)
         ended = [each for each in ended if each.node in asking]
+        self.fence_remedies = {node: each.fence_remedy() for node, each in asking.items()}
         fences = await self._fences() if ended else ()
         unfenced = {x.holder.node for x in others if x.live or x.luns_unknown or boot_of(x.holder) not in fences}
         ended = [each for each in ended if each.node not in unfenced]

@@ -6,9 +6,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
+from enforcer.cluster.claims import fence_command
 from enforcer.model import disk_facts, node_state
 from enforcer.model.disk_claims import Claim
-from enforcer.model.lease import HeldLease, NodeRecord
+from enforcer.model.lease import HeldLease, Holder, NodeRecord
 from enforcer.model.node_state import Gate, Guard, NodeState
 from enforcer.model.resource import ResourceId
 
@@ -32,6 +33,10 @@ class Peer:
             return self.damaged
         is_off = self.state.gate is Gate.OFF or self.state.mode != "enforce"
         return is_off or bool(self._guards(disk) - {Guard.ENFORCE})
+
+    def fence_remedy(self) -> str:
+        """Tell how to vouch that its last boot is over."""
+        return f"make sure that {self.node} is off, then: {fence_command(Holder(self.node, self.boot_id, ''))}"
 
     def held(self, leases: Iterable[HeldLease], disks: Collection[ResourceId]) -> list[HeldLease]:
         """Select its leases, of any boot, on these disks."""

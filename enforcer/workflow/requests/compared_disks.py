@@ -36,6 +36,7 @@ class Doubt:
     disk: str
     node: str = ""  # that is in the way
     is_silent: bool = False  # that node
+    fence_remedy: str = ""  # if a fencing of that node is enough
     is_unread: bool = False
     has_name: bool = False  # and only lacks a recent look at the store
 
@@ -123,7 +124,8 @@ class ComparedDisks:
         if doubt.is_silent:
             said += ", and is silent"
             retire = f"enforcer node retire {quote(doubt.node)}"
-            remedy = f"start {doubt.node} and its enforcerd; or, if it has left for good: {retire}"
+            fencing = f"; or {doubt.fence_remedy}" if doubt.fence_remedy else ""
+            remedy = f"start {doubt.node} and its enforcerd{fencing}; or, if it has left for good: {retire}"
         elif doubt.is_unread:
             said = f"{doubt.disk} has no identity, and does not answer in time"
         elif self._store.trouble or not doubt.node:

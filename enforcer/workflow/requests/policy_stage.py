@@ -12,6 +12,7 @@ from dataclasses import replace
 from shlex import quote
 
 from enforcer.kernel import abi
+from enforcer.model.disk_claims import Claim
 from enforcer.model.intent import Intent, Judged, Source, Verdict
 from enforcer.model.resource import Device, DevNum
 from enforcer.policy.engine import (
@@ -48,11 +49,16 @@ def _is_path_probe(request: Request) -> bool:
     return probes and request.caller.exe.endswith("/multipath")
 
 
-def _end_of_claim(facts: Facts) -> str:
-    if not facts.claimed_by:
+def _end_of_claim(devices: Devices, device: Device) -> str:
+    """Tell what ends another node's claim. A fencing ends one of the boot, unless a third node has the disk."""
+    facts, claims = devices.facts(device, ""), devices.other_nodes.claims
+    if not (facts.claimed_by and claims):
         return ""
     node = min(facts.claimed_by)
-    return f"start {node} and its enforcerd; or, if it has left this disk for good: enforcer node retire {quote(node)}"
+    lasts = any(claims.others.get(each.lun, {}).get(node) is Claim.LASTING for each in device.resources)
+    fencing = "" if lasts or facts.seen_by != {node} else claims.fence_remedies.get(node, "")
+    retire = f"if it has left this disk for good: enforcer node retire {quote(node)}"
+    return f"start {node} and its enforcerd{fencing and f'; or {fencing}'}; or, {retire}"
 
 
 def _can_be_leased(device: Device, facts: Facts) -> bool:
@@ -90,7 +96,7 @@ class PolicyStage:
         if decision.action is PolicyVerdict.REFUSE:
             device = request.found.device if decision.multi_attached else None
             why, remedy = (device and self._devices.others.objection(device)) or ("", "")
-            remedy = remedy or (_end_of_claim(self._devices.facts(device, "")) if device and by_default else "")
+            remedy = remedy or (_end_of_claim(self._devices, device) if device and by_default else "")
             return request.refuse(decision.source, "; ".join(filter(None, (decision.reason, why))), remedy)
         if decision.action is PolicyVerdict.LEASE:
             return GO_ON
