@@ -2,8 +2,9 @@
 """A disk is not private if it is a half of a mirror whose other half is shared."""
 
 import pytest
-from lab_site import away, check, end, hold, restart, works
+from lab_site import TTL_S, ask, away, check, end, hold, restart, works
 
+from enforcer.daemon.claims import claimant
 from tools.simulation.play import READY_S
 from tools.simulation.scheduler import sleep
 from tools.simulation.site import Site
@@ -63,5 +64,29 @@ def test_a_disk_needs_the_store_only_if_it_forms_a_pool_with_a_shared_one(kind, 
         sleep(READY_S)
         with away(one):
             assert Use(site, Step("open"), disk).worked() is is_private
+
+    check(story, ruled=False)
+
+
+@pytest.mark.parametrize("has_pods", [False, True])
+@pytest.mark.parametrize("is_retired", [False, True])
+def test_a_half_is_private_again_once_the_node_of_the_other_half_is_retired(monkeypatch, has_pods, is_retired):
+    init = claimant.Claimant.__init__
+    monkeypatch.setattr(claimant.Claimant, "__init__", lambda *words, **_: init(*words, has_pods=has_pods))
+    monkeypatch.setattr(claimant, "_MEMBERS_NS", 0)
+
+    def story(site):
+        (one, two), other = site.nodes, Lun(8)
+        disk = add_member(one, Lun(7), "btrfs", "1234")
+        shared = [add_member(node, other, "btrfs", "1234") for node in site.nodes]
+        sleep(4 * READY_S)
+        one.boot.kernel.block.remove(shared[0])
+        two.power_off()
+        sleep(2 * TTL_S)
+        if is_retired:
+            ask(one, "node-retire", node=two.name)
+        sleep(4 * READY_S)
+        with away(one):
+            assert Use(site, Step("open"), disk).worked() is is_retired
 
     check(story, ruled=False)

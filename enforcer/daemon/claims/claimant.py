@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from enforcer.cluster.store import Telling
@@ -30,15 +30,28 @@ from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.other_nodes import can_be_claimed
 
 _BOOT_NS = 600 * SECOND_NS  # by then a node has the disks that it had before its boot
+_MEMBERS_NS = 600 * SECOND_NS  # between two lists of all nodes, which are costly on Kubernetes
 
 
 class Claimant:
     """A round calls :meth:`choose`, publishes what :meth:`added_to` returns, looks again, and calls :meth:`settle`."""
 
     def __init__(
-        self, here: str, devices: Devices, policy: CurrentPolicy, signs: Signs, file: ClaimFile, *, has_pods: bool
+        self,
+        here: str,
+        devices: Devices,
+        policy: CurrentPolicy,
+        signs: Signs,
+        file: ClaimFile,
+        members: Callable[[], Awaitable[Sequence[NodeRecord]]],
+        *,
+        has_pods: bool,
     ) -> None:
-        """``has_pods``: any disk that the boot does not use may be a pod's, and must be free after a fencing."""
+        """``members()`` lists all nodes, also those of which a round does not tell.
+
+        ``has_pods``: any disk that the boot does not use may be a pod's, and must be free after a fencing.
+        """
+        self._members, self._members_due_ns = members, 0
         self._here, self._devices, self._policy = here, devices, policy
         self._signs, self._file, self._has_pods = signs, file, has_pods
         self._luns = OwnLuns(devices)
@@ -100,6 +113,7 @@ class Claimant:
 
     async def choose(self, look: Telling) -> None:
         """Choose the claims to publish. Raises StoreUnavailable."""
+        await self._forget_retired()
         luns, private = self._luns, self._now.private
         listed = (await self._devices.publication.now()).luns
         await luns.look()
@@ -127,6 +141,13 @@ class Claimant:
         self._ended_before = self._ending
         if left := private - listed - self._wanted:  # another node may wait for them, so this round withdraws them
             await self._give_up(left)
+
+    async def _forget_retired(self) -> None:
+        """Kubernetes tells a round only of neighbours, so list all nodes now and then, while some are noted."""
+        if self._has_pods and self._now.listed and boot_ns() >= self._members_due_ns:
+            self._members_due_ns = boot_ns() + _MEMBERS_NS
+            members = {each.holder.node for each in await self._members()}
+            self._now = self._now._replace(listed=peers.ever_listed(self._now.listed, {}, members, self._told.luns))
 
     def _note_shared_pools(self, free: set[str]) -> frozenset[str]:
         """Select the LUNs that form a pool with a shared one, or two nodes could each run a half.
@@ -227,7 +248,7 @@ class Claimant:
         return {node: each.fence_remedy() for node, each in asking.items()}
 
     async def _ever_listed(self, others: Sequence[NodeRecord]) -> Sets:
-        """Kubernetes tells only of neighbours, so there nothing is kept."""
+        """Kubernetes tells only of neighbours, so there their lists are not kept."""
         made_of = (self._luns.seen, {each.holder.node for each in others}, self._told.luns)
         if self._has_pods or made_of == self._listed_for:
             return self._now.listed

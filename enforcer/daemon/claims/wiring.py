@@ -42,6 +42,6 @@ async def recall(base: Base, devices: Devices, signs: Signs) -> Claimant | None:
         await neighbours.recall(devices, base.seen_file)  # a store without sessions has not had that done
     has_pods = base.settings.store.kind is StoreKind.KUBERNETES
     me = Writer(base.me.node, await asyncio.to_thread(hardware_identity, root), base.me.boot_id)
-    claimant = Claimant(me.node, devices, base.policy, signs, ClaimFile(path, me), has_pods=has_pods)
+    claimant = Claimant(me.node, devices, base.policy, signs, ClaimFile(path, me), base.store.nodes, has_pods=has_pods)
     await claimant.recall(after_0_6=after_0_6 and not devices.seen_unknown())
     return claimant
