@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """node-1 starts a stack before its gate. It is outdated only if node-0 may have written meanwhile."""
 
+import json
+
 import pytest
 from lab_site import TTL_S, ask, away, check, end, hold, leases, records, refusal, restart, works
 
@@ -298,3 +300,24 @@ def test_the_conflict_report_of_a_dead_node_is_stranded_and_its_command_frees_th
 
     monkeypatch.setattr("enforcer.daemon.rounds.wiring.FEW_USES_BYTES", 1)  # the report is its only record
     check(story, takeover="none")
+
+
+def test_a_restart_without_the_store_keeps_the_superblock_of_an_outdated_btrfs_barred():
+    """No other node lists its disk any more, so only the claims tell that it is guarded."""
+    superblock = DevNum(0, 77)
+
+    def story(site):
+        one, two = site.nodes
+        outdate(site)
+        one.boot.kernel.block.remove(one.boot.kernel.block.disks()[0])
+        sleep(3 * READY_S)
+        (file,) = two.boot.host.root.rglob("outdated.json")
+        saved = json.loads(file.read_text())
+        saved["layers"][0]["running"]["superblock"] = [0, 77]  # the simulation has no btrfs
+        with away(two):
+            two.boot.kill("daemon", DOWN_S)
+            file.write_text(json.dumps(saved))
+            sleep(DOWN_S + READY_S)
+            assert two.boot.kernel.gate.tables.guard.get(superblock.to_kernel()) is not None
+
+    check(story, ruled=False)
