@@ -240,7 +240,7 @@ async def put_together(
         base.recorder,
         pending.settings,
         hold.note_lines,
-        comparer.refresh if comparer else None,
+        rounds.read_new_disks,
     )
     blockers = Blockers(base.me, base.store, base.store_state, devices, rounds.conflicts, leasing.peer_uses).as_leases
     health = health_wiring.wire(

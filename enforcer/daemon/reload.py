@@ -111,12 +111,9 @@ class Reload:
         recorder: Recorder,
         pending: Callable[[], list[dict[str, object]]],
         prepare: Callable[[], Awaitable[None]],
-        read_new_disks: Callable[[], Awaitable[None]] | None,
+        read_new_disks: Callable[[], Awaitable[None]],
     ) -> None:
-        """``pending()``: the changed settings that no reload applies. ``prepare()`` precedes a new policy.
-
-        ``read_new_disks`` is None on a node that compares nothing.
-        """
+        """``pending()``: the changed settings that no reload applies. ``prepare()`` precedes a new policy."""
         self._pending, self._prepare, self._read_new_disks = pending, prepare, read_new_disks
         self._configuration, self._policy, self._tables = configuration, policy, tables
         self._devices, self._uncounted, self._recorder = devices, uncounted, recorder
@@ -142,7 +139,7 @@ class Reload:
             tell_fstypes(policy, self._tables)
             self._tables.configure(unknown_allow=int(policy.defaults.unknown is Implicit.PERMIT))
             await self._devices.judge_again()
-            if disks_wait and self._read_new_disks:
+            if disks_wait:
                 await self._read_new_disks()
             self._uncounted.look_again()
             self._recorder.log.reopen()

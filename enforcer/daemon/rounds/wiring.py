@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -41,6 +41,7 @@ from enforcer.workflow.requests.consent import Consent
 @dataclass(frozen=True, kw_only=True)
 class Rounds(Feature):
     conflicts: Conflicts
+    read_new_disks: Callable[[], Awaitable[None]]
     reconciler_for: Callable[[Feature], Reconciler]  # takes all features together, because they hear of each round
 
 
@@ -120,6 +121,7 @@ def wire(
     attribute = _attribute_uses(own_uses) if beside_pacemaker else Feature()
     return Rounds(
         conflicts=conflicts,
+        read_new_disks=neighbours.read_new_disks,
         reconciler_for=reconciler_for,
         reading={"node-list": nodes.list},
         acting={"node-retire": nodes.retire, "store-rebuild": rebuild.rebuild},
