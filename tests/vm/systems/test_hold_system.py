@@ -105,12 +105,15 @@ def boot(site, switches=""):
     return site.boot(site.nodes[0], switches, root="/dev/mapper/own-root")
 
 
-def await_findings(site, subjects):
+def await_findings(site, subjects, naming=""):
     def found():
         status = json.loads(site.nodes[0].run("enforcer status --json", 120).out)
         return {each["subject"]: each["message"] for each in status["findings"] if each["code"] == "boot-starts-stack"}
 
-    pace.until(120, lambda: found().keys() == subjects, found, every_s=2)
+    def are_there():
+        return (now := found()).keys() == subjects and all(naming in message for message in now.values())
+
+    pace.until(120, are_there, found, every_s=2)
     return found()
 
 
@@ -118,7 +121,7 @@ def test_an_initramfs_from_before_the_hold_boots_a_root_that_is_newer_than_the_l
     (node,) = site.nodes
     assert boot(site) == "running"
     site.sh(node, f"{MOUNTED}; lvcreate -y -n flat -L 8m own; lvcreate -y -n data -V 16m -L 32m -T own/pool")
-    assert "own/data" in await_findings(site, {site.initramfs})[site.initramfs]
+    await_findings(site, {site.initramfs}, "own/data")  # the finding is there before the daemon has seen this volume
 
 
 @pytest.mark.parametrize(("tool", "switches"), [("initramfs-tools", ""), ("dracut", "rd.lvm.lv=own/root rd.auto=1")])
