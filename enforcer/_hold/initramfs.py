@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import IO, NamedTuple
 
 from enforcer.linux import priority
+from enforcer.linux.descriptors import memfd_create
 from enforcer.model.errors import EnforcerError
 
 _PACKERS = {
@@ -75,7 +76,7 @@ def _section(image: Path) -> io.BufferedReader:
         place = next(((start, size) for name, size, start in sections if name == b".initrd\0"), None)
         if sign != b"PE\0\0" or place is None:
             raise BadImage("it has no section .initrd")
-        with open(os.memfd_create("initrd"), "wb") as copy:
+        with open(memfd_create("initrd"), "wb") as copy:
             os.sendfile(copy.fileno(), file.fileno(), *place)
             return Path(f"/proc/self/fd/{copy.fileno()}").open("rb")
 

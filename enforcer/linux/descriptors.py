@@ -16,14 +16,14 @@ _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # the numbers of the calls, on x86-6
 def memfd_create(name: str) -> int:
     """Make a file in memory, which exec closes."""
     if hasattr(os, "memfd_create"):
-        return os.memfd_create(name)
+        return os.memfd_create(name)  # noqa: TID251, this is its wrapper
     return _libc("memfd_create", os.fsencode(name), _MFD_CLOEXEC)
 
 
 def pidfd_open(pid: int) -> int:
     """Open a process. The descriptor never means a later process with the same pid."""
     if hasattr(os, "pidfd_open"):
-        return os.pidfd_open(pid)
+        return os.pidfd_open(pid)  # noqa: TID251, this is its wrapper
     return _libc("syscall", _PIDFD_OPEN, pid, 0)
 
 

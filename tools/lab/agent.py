@@ -64,7 +64,7 @@ def send(port: int, answer: Request) -> None:
 
 def wait(pid: int, timeout_s: float | None, over: int = -1) -> int | None:
     """Exit status of a child as a shell tells it, or None if it still runs after the time, or when ``over`` says so."""
-    handle = os.pidfd_open(pid)
+    handle = os.pidfd_open(pid)  # noqa: TID251, a guest has Debian's Python
     try:
         poll = select.poll()
         poll.register(handle, select.POLLIN)
@@ -112,7 +112,7 @@ def child(path: str, request: Request, body: Body) -> int:
         os.setsid()
         source = os.open("/dev/null", os.O_RDONLY)
         if request.get("stdin"):
-            source = os.memfd_create("stdin")
+            source = os.memfd_create("stdin")  # noqa: TID251, a guest has Debian's Python
             os.write(source, binascii.a2b_base64(request["stdin"]))
             os.lseek(source, 0, os.SEEK_SET)
         os.dup2(source, 0)

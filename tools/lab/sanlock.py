@@ -15,6 +15,7 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from enforcer.linux.descriptors import memfd_create
 from tools.lab.debian_programs import this_machine
 from tools.lab.listening import listens
 from tools.lab.unpacked import unpacked
@@ -44,7 +45,7 @@ def create(image: Path) -> None:
 
     A busy machine's disk can stall for 8 io_timeouts. sanlock then kills the holder of a lease, which is this process.
     """
-    memory = os.memfd_create(image.name)
+    memory = memfd_create(image.name)
     path = f"/proc/{os.getpid()}/fd/{memory}"
     try:
         os.close(os.open(path, os.O_RDWR | os.O_DIRECT))
