@@ -29,6 +29,7 @@ def holders(node):
 
 
 @pytest.mark.parametrize("cluster", ["etcd", "kubernetes", "sanlock", "external"], indirect=True)
+# It names the imported fixture again.
 def test_a_private_lun_needs_no_lease_and_gets_one_before_a_second_node_may_mount_it(cluster, stack, code, tmp_path):  # noqa: F811
     one, two = (Whole(cluster, number, tmp_path) for number in (1, 2))
     for node in (one, two):
