@@ -68,6 +68,7 @@ from enforcer.daemon.rounds._blockers import Blockers
 from enforcer.daemon.store_opening import open_store
 from enforcer.daemon.tasks import Tasks
 from enforcer.linux.accounts import group_id
+from enforcer.model.findings import Finding
 from enforcer.model.intent import Intent, Verdict
 from enforcer.storage.key_notes import is_in_rosters
 from enforcer.workflow.current_policy import CurrentPolicy
@@ -106,6 +107,9 @@ async def put_together(
     def sections() -> Answer:
         """The report is made before the rounds, but the first round comes after all features are there."""
         return {key: value for section in features.status for key, value in section().items()}
+
+    def findings() -> list[Finding]:
+        return [each for find in features.findings for each in find()]
 
     async def status(request: Mapping[str, object]) -> Answer:
         await hold.look()  # the check of the next boot reads what this writes
@@ -198,10 +202,7 @@ async def put_together(
         in_the_way,
         leasing.peer_uses,
     )
-    of_contents = comparer.findings if comparer else list
-    report = health_wiring.make_report(
-        base, core, sections, accept, lambda: [*warnings.findings(), *hold.findings(), *cib.found, *of_contents()]
-    )
+    report = health_wiring.make_report(base, core, sections, accept, findings)
     rounds = rounds_wiring.wire(
         base,
         core,
@@ -226,6 +227,7 @@ async def put_together(
     features = together(features, Feature(status=(memory.status,), on_look=(memory.hear,), early_loops=(memory.run,)))
     pending = Pending(base.settings, files, core.session, policy_given=start.policy_given)
     features = together(features, warnings, homes, hold, cib_wiring.wire(cib, view))
+    features = together(features, Feature(findings=(lambda: cib.found, *([comparer.findings] if comparer else []))))
     features = together(features, Feature(status=(pending.status,), loops=(files.run,)))
 
     # The parts that stand in front of all features.

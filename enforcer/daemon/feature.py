@@ -10,6 +10,7 @@ from typing import TypeVar
 from enforcer.cluster.store import Telling
 from enforcer.daemon.control import Answer, PeerVerb, Verb
 from enforcer.kernel.events import KernelEvent
+from enforcer.model.findings import Finding
 from enforcer.model.intent import Intent, Verdict
 from enforcer.model.lease import HeldLease
 
@@ -25,6 +26,7 @@ class Feature:
     acting: Mapping[str, Verb] = field(default_factory=dict)  # for root
     for_peer: Mapping[str, PeerVerb] = field(default_factory=dict)  # for root; the verb learns who asks
     status: tuple[Callable[[], Answer], ...] = ()  # sections of ``enforcer status``
+    findings: tuple[Callable[[], Iterable[Finding]], ...] = ()  # called every few seconds, so they must not wait
     on_kernel_event: tuple[Callable[[KernelEvent], None], ...] = ()
     on_verdict: tuple[Callable[[Intent, Verdict], None], ...] = ()
     on_look: tuple[Callable[[Telling], Awaitable[None]], ...] = ()  # in each round, before this node publishes
@@ -45,6 +47,7 @@ def together(*features: Feature) -> Feature:
         acting={name: verb for each in features for name, verb in each.acting.items()},
         for_peer={name: verb for each in features for name, verb in each.for_peer.items()},
         status=_joined(each.status for each in features),
+        findings=_joined(each.findings for each in features),
         on_kernel_event=_joined(each.on_kernel_event for each in features),
         on_verdict=_joined(each.on_verdict for each in features),
         on_look=_joined(each.on_look for each in features),

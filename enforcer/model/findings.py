@@ -204,11 +204,35 @@ CODES: dict[str, Code] = {
     "store-unreachable": _critical(
         Verdict.BUT, "the store is unreachable: new uses are refused", "enforcer doctor", published=False
     ),
+    "store-full": _critical(
+        Verdict.BUT, "the store is full: new uses are refused", "make room in the store", published=False
+    ),
+    "run-full": _critical(Verdict.BUT, "/run is full", "remove files from /run, or enlarge it"),
     "joining": _warning(
         Verdict.BUT, "this node is still joining the cluster", "wait: it ends by itself", published=False
     ),
     "no-quorum": _critical(Verdict.BUT, "the cluster manager reports no quorum", "crm_mon -1", published=False),
     "boot-fails": _critical(Verdict.BUT, "the next boot may end in emergency mode", "enforcer setup --fstab"),
+    "standby-not-ready": _warning(
+        Verdict.BUT,
+        "another node could not take over a disk",
+        "for the cause and its remedy, on that node: enforcer status",
+        published=False,
+    ),
+    "cannot-take-over": _warning(
+        Verdict.BUT, "this node could not take over a disk", "for the cause and its remedy: enforcer status"
+    ),
+    "peer-name-ambiguous": _warning(
+        Verdict.BUT,
+        "a name in Pacemaker fits two nodes",
+        "give each node its own name in Pacemaker, or retire the node that is gone: enforcer node retire",
+        published=False,
+    ),
+    "reservation-without-lun": _warning(
+        Verdict.BUT,
+        "an entry of reservation names no LUN",
+        "write the LUN's WWN in reservation in [lost] on each node, then: enforcer drain && systemctl restart enforcerd",
+    ),
     "boot-starts-stack": _warning(Verdict.BUT, "the next boot may start a shared stack", "enforcer setup --hold"),
     "certificate-expires": _warning(Verdict.BUT, "a certificate of the store expires soon", "renew it"),
     "boot-unmounted": _warning(Verdict.BUT, "the next boot may go on without a disk", "enforcer setup --fstab"),
@@ -272,6 +296,7 @@ CODES: dict[str, Code] = {
     ),
     "lease-kept": _warning(Verdict.BUT, "a lease is kept without a use", "to see what holds it: enforcer who"),
     "reservation-left": _warning(Verdict.BUT, "a reservation is left without a use", "enforcer who"),
+    "audit-log-loses": _warning(Verdict.BUT, "the audit log loses records", "make room for the log"),
     "gate-unlocked": _warning(Verdict.BUT, "the gate is unlocked", "wait: it locks itself again"),
     "gate-unpinned": _warning(
         Verdict.BUT,

@@ -18,7 +18,6 @@ from enforcer.daemon._hold.upkeep import Upkeep
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
 from enforcer.linux.systemd import Systemd
-from enforcer.model.findings import Finding
 
 if TYPE_CHECKING:
     from enforcer.cluster.manager.pacemaker_configuration import Managed
@@ -33,7 +32,6 @@ class Hold(Feature):
     after_look: Callable[
         [Callable[[Look], Awaitable[None]]], None
     ]  # adds a listener; Feature has on_look for the store
-    findings: Callable[[], list[Finding]]
 
 
 def wire(base: Base, core: Core, resources: Callable[[], Sequence[Managed] | None]) -> Hold:
@@ -57,7 +55,7 @@ def wire(base: Base, core: Core, resources: Callable[[], Sequence[Managed] | Non
         look=upkeep.look,
         note_lines=upkeep.note_lines,
         after_look=upkeep.after_look,
-        findings=lambda: upkeep.found,
+        findings=(lambda: upkeep.found,),
         acting={"hold": upkeep.answer, "hold-layers": upkeep.layers, "note-lines": upkeep.lines},
         on_look=(new_luns.round_begins,),
         on_leases=(new_luns.round_has_ended, EndedClaims(core.devices, upkeep.look).round_has_ended),

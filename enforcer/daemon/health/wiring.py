@@ -29,7 +29,6 @@ class Warnings(Feature):
     """The findings of what is about to fail. ``look`` brings those of the files up to date."""
 
     look: Callable[[], Awaitable[None]]
-    findings: Callable[[], list[Finding]]
 
 
 def wire_warnings(base: Base, core: Core, store: Callable[[], Store]) -> Warnings:
@@ -37,9 +36,9 @@ def wire_warnings(base: Base, core: Core, store: Callable[[], Store]) -> Warning
     forecast = Forecast(base.start.root, Site.of(base.settings), core.devices, base.policy, lambda: of_files(store()))
     if base.settings.store.kind is StoreKind.SANLOCK:
         unreserved = Unreserved(core.devices, base.reserved).findings
-        return Warnings(look=forecast.look, findings=lambda: [*forecast.found, *unreserved()], loops=(forecast.run,))
+        return Warnings(look=forecast.look, findings=(lambda: forecast.found, unreserved), loops=(forecast.run,))
     if base.settings.store.kind is not StoreKind.ETCD or membership.obstacle(base.settings):
-        return Warnings(look=forecast.look, findings=lambda: forecast.found, loops=(forecast.run,))
+        return Warnings(look=forecast.look, findings=(lambda: forecast.found,), loops=(forecast.run,))
     from enforcer.cluster.etcd._endpoints import EndpointWatch
 
     endpoints = EndpointWatch(store)
@@ -50,7 +49,7 @@ def wire_warnings(base: Base, core: Core, store: Callable[[], Store]) -> Warning
             await tick(_ENDPOINTS_S)
 
     return Warnings(
-        look=forecast.look, findings=lambda: [*forecast.found, *endpoints.findings()], loops=(forecast.run, watch)
+        look=forecast.look, findings=(lambda: forecast.found, endpoints.findings), loops=(forecast.run, watch)
     )
 
 
