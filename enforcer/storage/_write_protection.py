@@ -34,7 +34,7 @@ def is_protected(disks: DiskAccess, dev: DevNum) -> bool:
     """Ask a SCSI disk or an NVMe namespace. Raises OSError if it does not tell, as any other disk does."""
     with readable(disks, dev) as disk:
         try:
-            number = int(disk.ioctl(nvme_commands.IOCTL_ID))
+            number = int(sending.ioctl(disk, nvme_commands.IOCTL_ID))
         except OSError as error:
             if error.errno not in sending.NOT_PASSED_ON:
                 raise

@@ -26,6 +26,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
+from enforcer.linux.ioctl import ioctl_once
 from enforcer.linux.run import run
 from enforcer.model.files import cached_stat
 from enforcer.model.request_clock import during, wait_s
@@ -92,8 +93,11 @@ class OpenDisk:
         return self._read(offset, length)
 
     def ioctl(self, request: int, argument: Any = 0) -> Any:
-        """As ``fcntl.ioctl``: bytes give bytes, a mutable buffer is written to and gives the call's own result."""
-        return fcntl.ioctl(self.fd, request, argument)
+        """As ``fcntl.ioctl``: bytes give bytes, a mutable buffer is written to and gives the call's own result.
+
+        An interrupted call is never repeated, because only the caller knows whether its command may be.
+        """
+        return ioctl_once(self.fd, request, argument)
 
     def list_partitions(self, within_s: float) -> str:
         """Have partx print ``NR START SECTORS`` of each; "" without a table. Raises OSError, TimeoutExpired."""

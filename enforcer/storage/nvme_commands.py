@@ -66,9 +66,9 @@ class Namespace:
     def __init__(self, disk: OpenDisk, number: int) -> None:
         self._disk, self._number = disk, number
 
-    def send(self, opcode: int, cdw10: int, data: bytes) -> int:
+    def send(self, opcode: int, cdw10: int, data: bytes, *, repeatable: bool) -> int:
         """Send an I/O command with data. Returns 0, or the status of a conflict. ENOTSUP if it is not known."""
-        done = self._command(IOCTL_IO, opcode, self._number, (cdw10, 0), data, repeatable=False)
+        done = self._command(IOCTL_IO, opcode, self._number, (cdw10, 0), data, repeatable=repeatable)
         return _CONFLICT if done is None else 0
 
     def status(self) -> Status | None:
@@ -112,7 +112,7 @@ class Namespace:
 def namespace(disk: OpenDisk) -> Namespace | None:
     """None for a disk that is no NVMe namespace. Raises OSError."""
     try:
-        number = int(disk.ioctl(IOCTL_ID))
+        number = int(sending.ioctl(disk, IOCTL_ID))
     except OSError as error:
         if error.errno in _NO_NVME:
             return None

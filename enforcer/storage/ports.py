@@ -11,6 +11,7 @@ import struct
 import sys
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Protocol
 
 from enforcer.model._outlasting import outlasts
@@ -30,6 +31,7 @@ _RESERVE_IN, _RESERVE_OUT = 0x5E, 0x5F
 _READ_KEYS, _READ_RESERVATION, _REPORT_CAPABILITIES = 0, 1, 2
 _REGISTER, _RESERVE, _RELEASE, _PREEMPT, _PREEMPT_AND_ABORT, _REGISTER_AND_IGNORE = 0, 1, 2, 4, 5, 6
 _NVME_REGISTER, _NVME_ACQUIRE = 0x0D, 0x11
+_NVME_NEW, _NVME_UNREGISTER, _NVME_REPLACE, _NVME_ANY_KEY = 0, 1, 2, 1 << 3
 # SYNCHRONIZE CACHE(10) of one block, and WRITE(10) of none. In WRITE(6) and WRITE SAME, the length 0 writes data.
 _WITHOUT_DATA = (struct.pack(">B6xHx", 0x35, 1), struct.pack(">B9x", 0x2A))
 _NVME_TYPES = {spc: nvme for nvme, spc in SPC_TYPES.items()}
@@ -72,8 +74,11 @@ class Port(Protocol):
 
     def reserve(self, key: int, kind: Kind) -> bool: ...
 
-    def preempt(self, key: int, victim: int, kind: Kind, *, abort: bool) -> bool:
-        """Remove every registration of ``victim``, and take its reservation. ``abort``: wait for its commands."""
+    def preempt(self, key: int, victim: int, kind: Kind, *, abort: bool, repeatable: bool = False) -> bool:
+        """Remove every registration of ``victim``, and take its reservation. ``abort``: wait for its commands.
+
+        ``repeatable``: the answer proves nothing, because no other node has the key ``victim``.
+        """
 
     def reset(self) -> None:
         """End the commands of all hosts that are inside the storage."""
@@ -121,8 +126,8 @@ class ScsiPort:
     def reserve(self, key: int, kind: Kind) -> bool:
         return self._change(_RESERVE, kind, key, 0)
 
-    def preempt(self, key: int, victim: int, kind: Kind, *, abort: bool) -> bool:
-        return self._change(_PREEMPT_AND_ABORT if abort else _PREEMPT, kind, key, victim)
+    def preempt(self, key: int, victim: int, kind: Kind, *, abort: bool, repeatable: bool = False) -> bool:
+        return self._change(_PREEMPT_AND_ABORT if abort else _PREEMPT, kind, key, victim, repeatable=repeatable)
 
     def reset(self) -> None:
         self._disk.ioctl(SG_SCSI_RESET, struct.pack("i", _LUN_ONLY))
@@ -168,10 +173,12 @@ class ScsiPort:
             raise unsupported("it is reserved in the old way of SCSI-2")
         return data
 
-    def _change(self, action: int, kind: int, key: int, other: int, *, persist: bool = False) -> bool:
+    def _change(
+        self, action: int, kind: int, key: int, other: int, *, persist: bool = False, repeatable: bool = False
+    ) -> bool:
         data = struct.pack(">QQ4xB3x", key, other, persist)
         cdb = struct.pack(">BBB2xIx", _RESERVE_OUT, action, kind, len(data))
-        repeatable = action in (_REGISTER, _REGISTER_AND_IGNORE) and key in (0, other)
+        repeatable |= action in (_REGISTER, _REGISTER_AND_IGNORE) and key in (0, other)
         return self._send(cdb, data, repeatable=repeatable)
 
     def _send(self, cdb: bytes, data: bytes, *, repeatable: bool) -> bool:
@@ -196,23 +203,26 @@ class NvmePort:
         return Abilities(kinds, bool(bits & 1), self._status().persists)
 
     def register(self, key: int, *, persist: bool, replacing: Collection[int] | None = None) -> None:
-        new, replace_any = 0, 2 | 1 << 3
-        if self._register(new, 0, key, persist):
+        # A second try begins with the first command, which succeeds if the host has this key by then.
+        send = partial(self._register, new=key, persist=persist, repeatable=True)
+        if send(_NVME_NEW, 0):
             return
         if replacing is not None:
-            if not any(self.rekey(old, key, persist=persist) for old in sorted(replacing)):
+            if not any(send(_NVME_REPLACE, old) for old in sorted(replacing)):
                 raise _taken()
-        elif not self._register(replace_any, 0, key, persist):
+        elif not send(_NVME_REPLACE | _NVME_ANY_KEY, 0):
             raise OSError(errno.EBUSY, "the key was not registered")
 
     def rekey(self, old: int, new: int, *, persist: bool) -> bool:
-        return self._register(2 if new else 1, old, new, persist)
+        return self._register(_NVME_REPLACE if new else _NVME_UNREGISTER, old, new, persist, repeatable=old == new)
 
     def reserve(self, key: int, kind: Kind) -> bool:
-        return self._send(_NVME_ACQUIRE, _NVME_TYPES[kind] << 8, key, 0)
+        # The holder may acquire its own reservation again.
+        return self._send(_NVME_ACQUIRE, _NVME_TYPES[kind] << 8, key, 0, repeatable=True)
 
-    def preempt(self, key: int, victim: int, kind: Kind, *, abort: bool) -> bool:
-        return self._send(_NVME_ACQUIRE, _NVME_TYPES[kind] << 8 | (2 if abort else 1), key, victim)
+    def preempt(self, key: int, victim: int, kind: Kind, *, abort: bool, repeatable: bool = False) -> bool:
+        cdw10 = _NVME_TYPES[kind] << 8 | (2 if abort else 1)
+        return self._send(_NVME_ACQUIRE, cdw10, key, victim, repeatable=repeatable)
 
     def reset(self) -> None:
         raise unsupported("NVMe has no reset that waits for another host's commands")
@@ -225,12 +235,12 @@ class NvmePort:
             raise unsupported()
         return found
 
-    def _register(self, action: int, old: int, new: int, persist: bool) -> bool:
-        return self._send(_NVME_REGISTER, action | (3 << 30 if persist else 0), old, new)
+    def _register(self, action: int, old: int, new: int, persist: bool, *, repeatable: bool) -> bool:
+        return self._send(_NVME_REGISTER, action | (3 << 30 if persist else 0), old, new, repeatable=repeatable)
 
-    def _send(self, opcode: int, cdw10: int, key: int, other: int) -> bool:
+    def _send(self, opcode: int, cdw10: int, key: int, other: int, *, repeatable: bool) -> bool:
         try:
-            return not self.namespace.send(opcode, cdw10, struct.pack("<QQ", key, other))
+            return not self.namespace.send(opcode, cdw10, struct.pack("<QQ", key, other), repeatable=repeatable)
         except sending.Unsupported:
             raise unsupported("it refuses a reservation command") from None
 

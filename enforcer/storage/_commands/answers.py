@@ -35,6 +35,13 @@ class NvmeAnswer(NamedTuple):
     status: int
 
 
+class Cancelled:
+    """The driver has stopped waiting for the answer, as when a connection drops. The command may have been executed."""
+
+
+Answer = ScsiAnswer | NvmeAnswer | Cancelled
+
+
 class Meaning(NamedTuple):
     """An outcome, and a clause for people."""
 
@@ -69,12 +76,15 @@ _TRANSITION = Meaning(Outcome.TRY_AGAIN, "its port is in transition between two 
 _NOT_READY_YET = Meaning(Outcome.TRY_AGAIN, "the storage is not ready")
 
 
-def classify(answer: ScsiAnswer | NvmeAnswer, *, repeatable: bool) -> Meaning:
+def classify(answer: Answer, *, repeatable: bool) -> Meaning:
     """Tell what an answer means.
 
     ``repeatable``: the command does no harm if it is executed twice. Any other command, such as a preemption, is only
     tried again if the answer proves that it was not executed.
     """
+    if isinstance(answer, Cancelled):
+        outcome = Outcome.TRY_ANOTHER_PATH if repeatable else Outcome.FAILED
+        return Meaning(outcome, "the command was interrupted, and its answer is lost")
     return _of_scsi(answer, repeatable) if isinstance(answer, ScsiAnswer) else _of_nvme(answer.status, repeatable)
 
 

@@ -12,7 +12,7 @@ import errno
 from collections.abc import Callable
 from typing import Any
 
-from enforcer.storage._commands.answers import NvmeAnswer, Outcome, ScsiAnswer, classify
+from enforcer.storage._commands.answers import Answer, Cancelled, NvmeAnswer, Outcome, ScsiAnswer, classify
 from enforcer.storage._commands.not_now import Inaccessible, NotNow
 from enforcer.storage.disk_access import OpenDisk
 from enforcer.storage.paths import NoPath
@@ -69,31 +69,39 @@ def scsi_out(disk: OpenDisk, cdb: bytes, data: bytes = b"", *, repeatable: bool)
 
 def nvme(disk: OpenDisk, request: int, command: Any, buffer: ctypes.Array[Any], *, repeatable: bool) -> bytes | None:
     """Send an NVMe command that points to ``buffer``, and return the contents of that. None for a conflict."""
+    return _settled(lambda: (NvmeAnswer(int(ioctl(disk, request, command))), bytes(buffer)), repeatable=repeatable)
 
-    def send() -> tuple[NvmeAnswer, bytes]:
-        try:
-            return NvmeAnswer(int(disk.ioctl(request, command))), bytes(buffer)
-        except BlockingIOError as error:  # nvme_ns_head_ioctl, drivers/nvme/host/ioctl.c
-            raise NotNow(errno.EAGAIN, "it has no live path") from error
 
-    return _settled(send, repeatable=repeatable)
+def ioctl(disk: OpenDisk, request: int, argument: Any = 0) -> Any:
+    """Call the driver of a disk. Raises NotNow if it has sent nothing for lack of a path, and what the ioctl raises.
+
+    An NVMe namespace without a live controller gives EAGAIN for every ioctl, also for SG_IO and for its own id
+    (nvme_ns_head_ioctl, drivers/nvme/host/ioctl.c). So does a SCSI disk whose adapter recovers from an error.
+    """
+    try:
+        return disk.ioctl(request, argument)
+    except BlockingIOError as error:
+        raise NotNow(errno.EAGAIN, "it has no live path") from error
 
 
 def exchange(disk: OpenDisk, cdb: bytes, data: bytes, timeout_ms: int, *, sends: bool) -> tuple[ScsiAnswer, bytes]:
-    """Send a SCSI command once. It ``sends`` the data, or reads as many bytes. Raises what the ioctl raises."""
+    """Send a SCSI command once. It ``sends`` the data, or reads as many bytes. Raises what ``ioctl`` raises."""
     length, block = len(data), (ctypes.c_ubyte * len(cdb)).from_buffer_copy(cdb)
     answer, sense = (ctypes.c_ubyte * length).from_buffer_copy(data), (ctypes.c_ubyte * 64)()
     header = SgIo(ord("S"), _TO_DEVICE if sends else _FROM_DEVICE, len(cdb), 64, 0, length)
     header.dxferp, header.cmdp, header.sbp = map(ctypes.addressof, (answer, block, sense))
     header.timeout = timeout_ms
-    disk.ioctl(_SG_IO, header)
+    ioctl(disk, _SG_IO, header)
     told = ScsiAnswer(header.status, bytes(sense[: header.sb_len_wr]), header.host_status)
     return told, bytes(answer)[: length - header.resid]
 
 
-def _settled(send: Callable[[], tuple[ScsiAnswer | NvmeAnswer, bytes]], *, repeatable: bool) -> bytes | None:
+def _settled(send: Callable[[], tuple[Answer, bytes]], *, repeatable: bool) -> bytes | None:
     for _ in range(TRIES):
-        answer, data = send()
+        try:
+            answer, data = send()
+        except InterruptedError:
+            answer, data = Cancelled(), b""
         meaning = classify(answer, repeatable=repeatable)
         if not meaning.at_once:
             break

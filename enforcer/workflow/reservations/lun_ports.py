@@ -177,8 +177,8 @@ class LunPorts:
     async def move(self, command: Callable[[Port], T], among: Collection[DevNum], within_s: float = MOVE_S) -> T:
         """Have one of these paths execute a command that may move the reservation. If all are silent, it waits.
 
-        The command is sent again only after an answer that proves that it was not executed. If no path takes it,
-        :func:`is_unexecuted` holds for the error.
+        Unless the port calls the command repeatable, it is sent again only after an answer that proves that it was not
+        executed. If no path takes it, :func:`is_unexecuted` holds for the error.
         """
 
         async def by_each() -> T | Inaccessible:

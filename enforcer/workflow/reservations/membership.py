@@ -312,7 +312,7 @@ class Membership:
             self.unable = VOLATILE
         else:
             try:  # nobody has this key, so nothing is aborted
-                probe = partial(_preempt, key, key_of_node(self.me[0]), kind, abort=abort)
+                probe = partial(_preempt, key, key_of_node(self.me[0]), kind, abort=abort, repeatable=True)
                 await self.ports.move(probe, self.registered)
             except OSError as error:
                 if error.errno != errno.ENOTSUP:
@@ -327,5 +327,5 @@ def _by(method: Method, goal: Goal) -> Goal:
     return replace(goal, lio=method.lio, passed_through=method.passed_through)
 
 
-def _preempt(key: int, victim: int, kind: Kind, port: Port, *, abort: bool) -> bool:
-    return port.preempt(key, victim, kind, abort=abort)
+def _preempt(key: int, victim: int, kind: Kind, port: Port, *, abort: bool, repeatable: bool = False) -> bool:
+    return port.preempt(key, victim, kind, abort=abort, repeatable=repeatable)
