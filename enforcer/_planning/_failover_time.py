@@ -7,7 +7,6 @@ The fencing does not count as time gained. After a failed stop, it strikes a nod
 from __future__ import annotations
 
 from collections.abc import Iterator
-from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING
 
 from enforcer._planning import _cib
@@ -75,7 +74,7 @@ def _lasts(settings: Settings, device: Device) -> tuple[float, str, str]:
     """Tell how long a lease outlasts its holder, which setting makes it so, and how to shorten that."""
     from enforcer.cluster.sanlock.client import Space
     from enforcer.cluster.sanlock.standstill import STILL_TIMEOUTS
-    from enforcer.policy import spellings
+    from enforcer.policy.lun_masks import LunMasks, further_names
     from enforcer.settings import StoreKind
 
     store, said = settings.store, "a fenced node's leases last for up to"
@@ -87,8 +86,8 @@ def _lasts(settings: Settings, device: Device) -> tuple[float, str, str]:
         )
     luns = {each.lun for each in device.resources}
     names = [{lun}.union(*(pair for pair in (*device.twins, *device.renamed) if lun in pair)) for lun in luns]
-    reserved, _ = spellings.masks(tuple(settings.lost.reservation))
-    if all(any(fnmatchcase(name, mask) for name in each for mask in reserved) for each in names):
+    reserved = LunMasks(settings.lost.reservation)
+    if all(reserved.fit_any(each | further_names(device)) for each in names):
         lasts_s = STILL_TIMEOUTS * store.io_timeout_s
         return lasts_s, f"{said} {lasts_s:g} s, which is {STILL_TIMEOUTS} times io_timeout", "shorten io_timeout"
     lasts_s = Space(store.cluster, store.device, store.host_id, int(store.io_timeout_s)).dead_after_s

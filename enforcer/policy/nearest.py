@@ -5,11 +5,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator
+from itertools import takewhile
 
 from enforcer.policy import spellings
 from enforcer.policy.name_table import NameTable
 
 _KIND = re.compile(r"wwn-0x|(?:eui|nvme|scsi|virtio|drbd|given)-|(?:vg|lv|serial|partuuid|partlabel):|/dev/mapper/")
+_MOST_SLIPS = 2
 _SHORTEST = 4  # characters that say something
 _WHOLE_NUMBER = 16  # digits of a WWN, which are unmistakable also inside a word
 
@@ -17,6 +19,21 @@ _WHOLE_NUMBER = 16  # digits of a WWN, which are unmistakable also inside a word
 def nearest(mask: str, names: Collection[str]) -> str:
     """A mask or name that fits one of ``names``, or "": other capitals, a * that was left out, or a name inside."""
     return KnownNames(names).nearest(mask)
+
+
+def nearest_lun(meant: Collection[str], luns: Collection[str]) -> str:
+    """Name the LUN that differs in the fewest characters, if they are few and no other LUN is as near; or ""."""
+    slips = sorted((min(_slips(name, lun) for name in meant), lun) for lun in luns)
+    if not slips or slips[0][0] > _MOST_SLIPS or (len(slips) > 1 and slips[1][0] == slips[0][0]):
+        return ""
+    return slips[0][1]
+
+
+def _slips(one: str, other: str) -> int:
+    """Count the wrong characters, or those of one piece that is missing or too much."""
+    head = sum(takewhile(bool, map(str.__eq__, one, other)))
+    tail = sum(takewhile(bool, map(str.__eq__, one[head:][::-1], other[head:][::-1])))
+    return min(sum(map(str.__ne__, one, other)) + abs(len(one) - len(other)), max(len(one), len(other)) - head - tail)
 
 
 class KnownNames:

@@ -88,6 +88,14 @@ def masks(written: tuple[str, ...]) -> tuple[tuple[str, ...], tuple[str, ...]]:
     return tuple(m for each in meanings for m in each.surely), tuple(m for each in meanings for m in each.perhaps)
 
 
+def of_luns(mask: str) -> tuple[str, ...]:
+    """What a mask stands for where it can only mean LUNs. There, the name of a map counts if it is a WWID."""
+    surely, perhaps = masks((mask,))
+    maps = (found[1] for name in (*surely, *perhaps) if (found := re.fullmatch(r"(?:dm:|/dev/mapper/)(.+)", name)))
+    wwids = (lun for name in maps for lun in _wwid(name))
+    return tuple(dict.fromkeys((*surely, *(name for name in perhaps if name.startswith(LUNS)), *wwids)))
+
+
 def around(mask: str) -> tuple[str, ...]:
     """Names that everything has which ``mask`` can match: a volume has the name of its group, a partition its LUN's."""
     found: list[str] = []
@@ -115,6 +123,11 @@ def _lun(text: str) -> tuple[str, ...]:
     tail = _TAIL.search(text)
     end = tail.start() if tail else len(text)
     return tuple(name + text[end:] for name in _identifier(text[:end]))
+
+
+def _wwid(text: str) -> tuple[str, ...]:
+    """The names of a LUN, if ``text`` may be what multipath calls it."""
+    return (_typed(text[0], text[1:]) if text[0] in "23" else _identifier(f"scsi-{text}")) or _identifier(text)
 
 
 def _identifier(text: str) -> tuple[str, ...]:

@@ -9,7 +9,6 @@ import errno
 import os
 from collections.abc import Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from fnmatch import fnmatchcase
 from functools import cached_property, partial
 from pathlib import Path
 
@@ -18,7 +17,7 @@ from enforcer.model._outlasting import all_keys, holds, outlasts
 from enforcer.model.left_keys import LeftKeys, left_keys
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Device
-from enforcer.policy import spellings
+from enforcer.policy.lun_masks import LunMasks
 from enforcer.settings import Settings
 from enforcer.storage.all_devices import all_devices
 from enforcer.storage.disk_access import DiskAccess
@@ -66,9 +65,8 @@ class Leftovers:
     def give_up_keys(self, *, only_look: bool = False) -> list[LeftKeys]:
         """Remove the keys that nothing needs, and return the others. While enforcerd runs, ``only_look``."""
         self._notes.load()
-        masks, _ = spellings.masks(tuple(self._settings.lost.reservation))
-        here = {r.lun for device in self.devices for r in device.resources} if masks else set()
-        named = {lun for lun in here if any(fnmatchcase(lun, mask) for mask in masks)}
+        masks = LunMasks(self._settings.lost.reservation)
+        named = masks.luns_among(self.devices) if masks else set()
         with ThreadPoolExecutor(_AT_ONCE) as threads:
             luns = [self.keys_of(lun) for lun in sorted(named | self._notes.luns)]
             found = threads.map(partial(self._give_up, SharedLook(self._disks.uses), only_look=only_look), luns)

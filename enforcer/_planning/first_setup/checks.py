@@ -6,7 +6,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from fnmatch import fnmatchcase
 from shlex import quote
 from typing import TYPE_CHECKING
 
@@ -21,7 +20,7 @@ from enforcer._planning.this_node import ThisNode
 from enforcer._planning.written_by_all import WrittenByAll
 from enforcer.linux.distribution import text_of
 from enforcer.model.resource import LOOK_LOCAL, Device
-from enforcer.policy import spellings
+from enforcer.policy.lun_masks import LunMasks
 from enforcer.policy.rules import MultiAttached, Policy
 
 if TYPE_CHECKING:
@@ -64,9 +63,9 @@ def own_takeover(chosen: Settings) -> str:
 def _written_by_all(policy: Policy, chosen: Settings, disk: WrittenByAll) -> Iterator[Stop]:
     device = disk.device
     if is_exempt(policy, device):
-        masks, _ = spellings.masks(tuple(chosen.lost.reservation))
+        masks = LunMasks(chosen.lost.reservation)
         for lun in {each.lun for each in device.resources if each.path and disk.proof}:
-            if any(fnmatchcase(lun, mask) for mask in masks):
+            if masks.fit(lun):
                 said = f"{disk.sentence}, and a reservation of {lun} would shut all others out"
                 yield Stop(said, "reserve only LUNs that one node uses at a time")
     elif if_shared(policy, device).audit:

@@ -8,7 +8,6 @@ import os
 import sys
 from argparse import Namespace
 from collections.abc import Mapping
-from fnmatch import fnmatchcase
 from functools import partial
 from pathlib import Path
 
@@ -80,14 +79,13 @@ def _lun(options: Namespace, device: Device) -> str:
 def _is_set(lun: str, config: Path | None, *, persists: bool) -> bool:
     """True if this node's settings reserve the LUN already."""
     from enforcer import settings
-    from enforcer.policy import spellings
+    from enforcer.policy.lun_masks import LunMasks
 
     try:
         lost = settings.load(config, fencing=False).lost
     except EnforcerError:
         return False
-    is_named = any(fnmatchcase(lun, mask) for mask in spellings.masks(lost.reservation)[0])
-    return is_named and (persists or lost.reservation_volatile)
+    return LunMasks(lost.reservation).fit(lun) and (persists or lost.reservation_volatile)
 
 
 def _show(data: Mapping[str, object], output: Output, config: Path | None) -> None:

@@ -16,6 +16,7 @@ from enforcer.model.resource import ResourceId
 from enforcer.model.volumes import lies_on_volumes
 from enforcer.policy import spellings
 from enforcer.policy.match import has_rule, names_of
+from enforcer.policy.nearest import nearest_lun
 from enforcer.policy.rules import MultiAttached, Policy
 from enforcer.storage.names import is_node_only
 from enforcer.workflow.current_policy import CurrentPolicy
@@ -117,16 +118,7 @@ def _rules_without_disk(policy: Policy, known: Sequence[Known], elsewhere: Colle
                 continue
             place = f"{rule.file}:{policy.line_of(rule, 'match', 'device', index)}"
             guesses += 1
-            hint = _nearest(luns, here) if guesses <= _MOST_GUESSES else ""
+            near = nearest_lun(luns, here) if guesses <= _MOST_GUESSES else ""
+            hint = f"; did you mean {near}?" if near else ""
             said = f"{place}: rule {rule.id} names {quote(mask)}, which no node sees{hint}"
             yield finding("rule-without-disk", rule.id, said)
-
-
-def _nearest(meant: Collection[str], luns: Collection[str]) -> str:
-    """Name the LUN that differs in the fewest characters, if they are few and no other LUN is as near."""
-    slips = sorted(
-        (sum(map(str.__ne__, name, lun)) + abs(len(name) - len(lun)), lun) for name in set(meant) for lun in luns
-    )
-    if not slips or slips[0][0] > 2 or (len(slips) > 1 and slips[1][0] == slips[0][0]):
-        return ""
-    return f"; did you mean {slips[0][1]}?"

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from enforcer.model.findings import Finding, finding
+from enforcer.policy.lun_masks import lun_names
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
 
@@ -33,5 +34,5 @@ class Unreserved:
             disk.resources[0].lun
             for disk in disks
             if disk.resources and not disk.below
-            if not any(self._reserved.named(each.lun) for each in (*disk.resources, *disk.former))
+            if not self._reserved.masks.fit_any(lun_names(disk))
         }

@@ -6,7 +6,6 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Sequence
-from fnmatch import fnmatchcase
 from pathlib import Path
 from shlex import quote
 
@@ -16,7 +15,7 @@ from enforcer.install.pair import _links
 from enforcer.model.errors import EnforcerError, UsageError
 from enforcer.model.lease import Lease, NodeRecord
 from enforcer.model.resource import Device
-from enforcer.policy import spellings
+from enforcer.policy.lun_masks import LunMasks
 
 FIRST_HOST = 1
 
@@ -28,10 +27,8 @@ def check_place(disk: Device, devices: Sequence[Device], masks: Sequence[str]) -
     if above := next((each for each in devices if disk.dev in each.below and each.carrier), None):
         hint = f"name the map, /dev/{above.name}"
         raise UsageError(f"{disk.name} is only one path of a multipath map", hint=hint)
-    luns = {resource.lun for device in devices for resource in (*device.resources, *device.former)}
     for mask in masks:
-        patterns, _ = spellings.masks((mask,))
-        named = {lun for lun in luns if any(fnmatchcase(lun, pattern) for pattern in patterns)}
+        named = LunMasks([mask]).luns_among(devices)
         if not named:
             hint = "attach the LUN first, and give its WWN as lsblk -o NAME,WWN shows it"
             raise UsageError(f"--reserve {mask} names no LUN of this node", hint=hint)

@@ -10,14 +10,13 @@ at in this boot is written down, in a directory that no boot survives and a daem
 
 from __future__ import annotations
 
-import fnmatch
 import logging
 import time
 from collections.abc import Sequence
 from pathlib import Path
 
 from enforcer.lost._eviction import Eviction
-from enforcer.policy import spellings
+from enforcer.policy.lun_masks import LunMasks
 from enforcer.storage._missed_keys import MissedKeys
 from enforcer.storage.key_notes import KeyNotes
 
@@ -44,7 +43,7 @@ class ReservedLuns:
         self.missed = MissedKeys(state_dir or place)
         self.place, self.volatile = place, volatile
         self.eviction = eviction
-        self._patterns, _ = spellings.masks(tuple(patterns))  # people copy a WWN from lsblk here, too
+        self.masks = LunMasks(patterns)
         self._file, self._boot_id = place / FILE, boot_id
         self._over: set[str] | None = None
         self._readable = True
@@ -53,7 +52,7 @@ class ReservedLuns:
     @property
     def none(self) -> bool:
         """True if the settings want no LUN to be reserved."""
-        return not self._patterns
+        return not self.masks
 
     @property
     def noted(self) -> bool:
@@ -61,8 +60,8 @@ class ReservedLuns:
         return bool(self._known() or self.keys.luns)
 
     def named(self, lun: str) -> bool:
-        """True if the settings want the LUN to be reserved."""
-        return any(fnmatch.fnmatchcase(lun, pattern) for pattern in self._patterns)
+        """True if the settings want the LUN with this name to be reserved. It may have others: ``lun_names``."""
+        return self.masks.fit(lun)
 
     def due(self, lun: str) -> bool:
         """True if what is registered there by this node is of earlier boots, and should be ended now."""

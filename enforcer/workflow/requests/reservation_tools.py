@@ -24,6 +24,7 @@ from enforcer.model.lease import Holder
 from enforcer.model.request_clock import own_limits, step
 from enforcer.model.resource import Device, DevNum, UseKind
 from enforcer.model.steps import STORE
+from enforcer.policy.lun_masks import lun_names
 from enforcer.storage import guests, ports, reservations
 from enforcer.storage._commands.not_now import until_ready
 from enforcer.storage.disk_access import DiskAccess, Patience
@@ -69,7 +70,7 @@ class ReservationTools:
 
     async def _our_key(self, disk: Device) -> int | None:
         """Read the key of the reservation, if one of our nodes has made it. 0 if one may have."""
-        named = any(self._reserved.named(r.lun) for r in (*disk.resources, *disk.former))
+        named = self._reserved.masks.fit_any(lun_names(disk))
         try:
             with nullcontext() if named else own_limits():  # on any other disk, the tool goes on without an answer
                 return await until_ready(partial(self._disks.ask, HOLDER, disk.dev, partial(self._read_key, disk.dev)))

@@ -20,6 +20,8 @@ from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.multipathd import MultipathdSocket
 from enforcer.storage.ports import NvmePort, Port
 from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.reserved_luns import ReservedLuns
+from enforcer.workflow.reservations._named import misses_the_name
 from enforcer.workflow.reservations.joining import foreign
 from enforcer.workflow.reservations.lun_ports import LOOK_S, LunPorts, why
 from enforcer.workflow.reservations.membership import VOLATILE, Membership
@@ -56,7 +58,8 @@ def shut_out_by(trouble: str, roster: Roster, me: Boot, wanted: Collection[Resou
 class Fitness:
     """Asks the storage, multipathd, and what the other nodes have published."""
 
-    def __init__(self, devices: Devices, disks: DiskAccess, multipathd: MultipathdSocket) -> None:
+    def __init__(self, devices: Devices, disks: DiskAccess, multipathd: MultipathdSocket, luns: ReservedLuns) -> None:
+        self._luns = luns
         self._devices, self._disks, self._multipathd = devices, disks, multipathd
         self._map_keys: dict[str, str] = {}  # LUN -> multipathd's last answer
         self._of_node: tuple[int, frozenset[str]] | None = None  # and after how many changes of devices it was read
@@ -109,6 +112,9 @@ class Fitness:
         for other in self._devices.others.neighbours or () if ports.nvme or kind is not Kind.WE else ():
             if other.active and ports.lun in other.published.luns and not other.published.reserves:
                 return f"{other.node} sees it and reserves nothing; upgrade that node, and give it [lost] reservation"
+        if older := misses_the_name(self._devices, self._luns, ports.lun):
+            remedy = f'upgrade that node, or write "{ports.lun}" there on each node'
+            return f"{older.node} is too old for this spelling of its name in [lost] reservation; {remedy}"
         return ""
 
     def _against_initiators(self, member: Membership) -> str:

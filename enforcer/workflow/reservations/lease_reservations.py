@@ -76,7 +76,7 @@ class Reservations:
         self._devices, self._store, self.me = devices, store, me
         self._disks, self._luns, self._uses, self._notice = disks, luns, uses, notice
         multipathd = multipathd or MultipathdSocket()
-        self.fitness = Fitness(devices, disks, multipathd)
+        self.fitness = Fitness(devices, disks, multipathd, luns)
         self.paths = MapPaths(disks, multipathd, luns.place, self._used, notice=notice)
         # LUN -> why it is not reserved, or ""
         self.trouble: dict[str, str] = dict.fromkeys(filter(luns.named, noted_luns(luns.place)), HIDDEN_PATHS)
