@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -11,6 +12,7 @@ from enforcer._planning._cib import Pacemaker
 from enforcer._planning.sharing import may_be_shared
 from enforcer._planning.this_node import ThisNode, used_on
 from enforcer.audit.loose import text
+from enforcer.model.errors import EnforcerError
 from enforcer.model.findings import some
 from enforcer.model.resource import Device, ResourceId, Resources
 from enforcer.policy.engine import Facts, guards
@@ -61,7 +63,7 @@ class Starts:
             if not (lacks_group and each.backing) or any(map(is_used_here, each.resources))
         ]
         uses = self._pacemaker.uses()
-        me = text(self._node.status, "node")
+        me = self._own_name()
         uses[me] = uses.get(me, frozenset()) | used_on(self._node)
         by_lun: dict[str, dict[ResourceId, set[str]]] = {}
         for name, resource in ((name, each) for name, used in uses.items() for each in used if not in_cib.meet(each)):
@@ -99,6 +101,13 @@ class Starts:
             said = f"Pacemaker's resource{'s' * (len(failed) > 1)} {some([*failed])} would not start here{why}"
             found.append(Refusal(tuple(device for devices in failed.values() for device in devices), said, remedy))
         return found
+
+    def _own_name(self) -> str:
+        """Return Pacemaker's name for this node, or else the daemon's."""
+        with suppress(EnforcerError):
+            if me := self._pacemaker.state().member(self._pacemaker.votes().node_id):
+                return me.name
+        return text(self._node.status, "node")
 
     def _votes(self, state: ClusterState) -> Votes:
         """A remote node has no corosync, and no number among its nodes."""

@@ -145,10 +145,11 @@ def make_view(
     notice: Callable[[str, str, Mapping[str, object]], None],
     disks: DiskAccess | None = None,
     configured: Callable[[Sequence[Managed]], None] = lambda _: None,
+    named: Callable[[str], None] = lambda _: None,
 ) -> ClusterView:
     """The cluster manager. ``resolve``: what a device is now; ``notice`` tells of its quorum.
 
-    ``configured`` is told of its resources, whenever they were read.
+    ``configured`` is told of its resources, and ``named`` of its name for this node, whenever they were read.
     """
     if settings.cluster.view is ViewKind.NONE:
         return NoCluster()
@@ -168,6 +169,7 @@ def make_view(
         active_groups=partial(active_groups, disks.root),
         power_agents=settings.cluster.power_agents,
         configured=configured,
+        named=named,
     )
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from enforcer.audit.journal import Journal
 from enforcer.cluster.identity import holder, node_name
 from enforcer.cluster.machine import Machine
+from enforcer.cluster.own_manager_name import OwnManagerName
 from enforcer.cluster.store import LeaseStore
 from enforcer.cluster.view import ClusterView
 from enforcer.daemon.backends import Guarantees, make_store
@@ -69,6 +70,7 @@ class Base:
     policy: CurrentPolicy
     store: LeaseStore
     store_state: StoreState
+    own_manager_name: OwnManagerName
     recorder: Recorder
     news: News
     disks: DiskAccess
@@ -128,6 +130,7 @@ def opened_base(
             eviction=settings.lost.reservation_eviction,
         )
         whole = settings.lvm.whole_groups if settings.store.knows_extents else ("*",)
+        store_state = StoreState()
         yield Base(
             start=start,
             settings=settings,
@@ -136,7 +139,8 @@ def opened_base(
             me=me,
             policy=CurrentPolicy(configuration.first_policy),
             store=store,
-            store_state=StoreState(),
+            store_state=store_state,
+            own_manager_name=OwnManagerName(Path(paths.run_dir), me.boot_id, store_state.hurry),
             recorder=recorder,
             news=News(me.node),
             disks=disks,

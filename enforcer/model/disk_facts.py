@@ -18,6 +18,7 @@ entry                             means
 ``about-disk:initiator:NAME``     storage knows it by this name; only if it reserves LUNs
 ``about-disk:host:NAME``          its host name, unless that is the node's name
 ``about-disk:system-id:ID``       its LVM system ID, unless that is the node's name
+``about-disk:manager:BOOT:NAME``  the name that the cluster manager gives that boot (``manager_names.py``)
 ``about-disk:unleased:LUN``       it may use this guarded LUN without a lease, any for ``*``, none for ``-``
 ``about-disk:use:KIND:RESOURCE``  it can write there without a lease; KIND is ``system`` for its own system, or ``data``
 ``about-disk:claims:RUNS``        the listed LUNs that it may use without a lease (``disk_claims.py``), from 0.7.0 on
@@ -59,6 +60,7 @@ ANY_LUN, _NO_LUN, _MOST_UNLEASED = "*", "-", 20
 STATE = f"{_DISK}state:"
 USE, LEFT = f"{_DISK}use:", f"{_DISK}left"
 HOME = f"{_DISK}home:"
+MANAGER_NAME = f"{_DISK}manager:"
 CLAIMS = f"{_DISK}claims:"
 MOVED = f"{_DISK}moved"
 JOINED = f"{_DISK}joined:"
@@ -118,6 +120,7 @@ class Published:
     homes: frozenset[str] = frozenset()  # whole entries, which ``read`` leaves out
     claims: Mapping[str, Claim] | None = None  # None: it does not say
     contents: frozenset[str] = frozenset()  # whole entries too
+    manager_name: str = ""  # a whole entry too
 
     @property
     def older(self) -> bool:
@@ -137,6 +140,7 @@ class Published:
             unleased = self.unleased if len(self.unleased) <= _MOST_UNLEASED else [ANY_LUN]
             said += [_UNLEASED + lun for lun in unleased or [_NO_LUN]]
         said += [] if self.claims is None else [CLAIMS + disk_claims.write(self.claims, self.luns)]
+        said += [self.manager_name] if self.manager_name else []
         said += [STATE + self.state] if self.state else []
         uses = [use.entry() for use in self.uses]
         room = MOST_BYTES - min(sum(map(len, uses)), FEW_USES_BYTES) - sum(map(len, self.contents))

@@ -39,9 +39,11 @@ class Kernel:
 
     def __init__(self, devices: list[str]) -> None:
         from tools.rig import many_luns
+        from tools.rig.deadlines import Deadlines
         from tools.rig.gate import FakeGate
 
         self.gate, self._machine = FakeGate(), many_luns.make(MACHINE, 0, 0)
+        self.gate.tables.deadline = Deadlines(Path("/run/enforcer"))
         self._devices, self._mounted = [*map(number, devices)], set()
         for index, dev in enumerate(self._devices):
             self._machine.lun(f"sd{'bcdef'[index]}", dev, lun_name(index), wire="rport-3:0-1")

@@ -6,6 +6,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+import uuid
 from collections.abc import Sequence
 from typing import Any
 
@@ -25,7 +26,7 @@ policy_dirs = ["/run/policy.d"]
 
 
 class GatedLab(Lab):
-    """Its agents use their devices unasked until a daemon is started. The store is sqlite."""
+    """Its agents use their devices unasked until a daemon is started. The store is sqlite by default."""
 
     def python(self, program: str = "daemon_node.py") -> list[str]:
         return super().python(program)
@@ -40,6 +41,14 @@ class GatedLab(Lab):
             "a daemon", lambda: child.poll() is not None or self.sh(node, "test -s /run/daemon.pid").returncode == 0
         )
         assert child.poll() is None, (self.place / "stderr").read_text()[-3000:]
+
+    def start_keeper(self, node: Node, store: str) -> None:
+        """``store``: that section of the settings, which the daemon needs too. The node gets a boot id of its own."""
+        node.run("mkdir", "-p", "/run/state")
+        self.put(node, "/run/boot_id", str(uuid.uuid4()))
+        node.run("mount", "--bind", "/run/boot_id", "/proc/sys/kernel/random/boot_id")
+        self.put(node, SETTINGS, _SETTINGS + store)
+        node.start("env", f"PYTHONPATH={ROOT}", sys.executable, "-m", "enforcer.keeper.main", "--config", SETTINGS)
 
     def end_daemon(self, node: Node, signal: str = "TERM") -> None:
         node.run(

@@ -17,6 +17,13 @@ from enforcer.workflow.leasing.manager_fencings import EVERY_S, SETTLE_S
 ADDRESS = "10.77.0.100"
 URL = f"http://{ADDRESS}:2379"
 PEER = "unix://etcd:0"
+STORE = f"""[store]
+kind = "etcd"
+cluster = "lab"
+endpoints = ["{URL}"]
+ttl = "{TTL_S}s"
+renew = "2s"
+"""
 
 
 class Leases:

@@ -78,8 +78,9 @@ class Space:
 class Node:
     """One node of the cluster, powered on by ``boot()``."""
 
-    def __init__(self, lab: Lab, number: int) -> None:
-        self.lab, self.number, self.name = lab, number, f"ha{number}"
+    def __init__(self, lab: Lab, number: int, domain: str) -> None:
+        self.lab, self.number, self.host = lab, number, f"ha{number}"
+        self.name = self.host + domain  # in Pacemaker
         self.space: Space | None = None
 
     def enter(self, *command: str) -> list[str]:
@@ -107,16 +108,16 @@ class Node:
         self.space = Space("-m", "-u", "-i", "-p", "--mount-proc", "--propagation", "private")
         ip = ("nsenter", "-t", str(lab.switch.pid), "-n", "ip", "link")
         # its end goes with its network, which the kernel clears up when it likes
-        subprocess.run([*ip, "del", self.name], capture_output=True, stdin=subprocess.DEVNULL)
-        run(*ip, "add", self.name, "type", "veth", "peer", "name", "eth0", "netns", str(self.space.pid))
-        run(*ip, "set", self.name, "master", "br0", "up")
+        subprocess.run([*ip, "del", self.host], capture_output=True, stdin=subprocess.DEVNULL)
+        run(*ip, "add", self.host, "type", "veth", "peer", "name", "eth0", "netns", str(self.space.pid))
+        run(*ip, "set", self.host, "master", "br0", "up")
         script = f"""
             set -e
             {self._programs()}
             mount -t tmpfs -o mode=755 lab /mnt
             cp -ax /dev/. /mnt/
             mount --move /mnt /dev
-            hostname {self.name}
+            hostname {self.host}
             ip link set lo up; ip addr add 10.77.0.{self.number}/24 dev eth0; ip link set eth0 up
             for d in /etc/corosync /var/lib/corosync /var/log/corosync /var/log/pacemaker /run /dev/shm; do
               mount -t tmpfs -o mode=755 lab $d; done
@@ -176,7 +177,7 @@ class Node:
     def cut(self, *, up: bool = False) -> None:
         """Pull its network cable, or put it back."""
         switch = str(self.lab.switch.pid)
-        run("nsenter", "-t", switch, "-n", "ip", "link", "set", self.name, "up" if up else "down")
+        run("nsenter", "-t", switch, "-n", "ip", "link", "set", self.host, "up" if up else "down")
 
     def pids(self, comm: str) -> list[int]:
         """Processes of that name inside, by the numbers that they have outside."""

@@ -74,15 +74,25 @@ class PowerSwitch:
 
 
 class Lab:
-    """A cluster of ``count`` nodes. Use as a context manager. ``root``: of other programs than this machine's."""
+    """A cluster of ``count`` nodes. Use as a context manager. ``root``: of other programs than this machine's.
+
+    ``domain`` follows each host name in corosync's list of nodes.
+    """
 
     def __init__(
-        self, place: Path, device: str, *, count: int = 3, stonith: bool = True, root: Path | None = None
+        self,
+        place: Path,
+        device: str,
+        *,
+        count: int = 3,
+        stonith: bool = True,
+        root: Path | None = None,
+        domain: str = "",
     ) -> None:
         self.place, self.device, self.count, self.stonith, self.root = place, device, count, stonith, root
         self.spoilt = False  # whoever uses it next needs it made anew
         self.children: list[subprocess.Popen[bytes]] = []
-        self.nodes = [Node(self, number) for number in range(1, count + 1)]
+        self.nodes = [Node(self, number, domain) for number in range(1, count + 1)]
 
     def python(self, program: str = "ask_view.py") -> list[str]:
         """The words that start a program of this directory inside a node; in front of them, ``env``."""

@@ -129,6 +129,7 @@ def daemon_of(member: Node, site: Site, mode: RuleMode = RuleMode.ENFORCE, *, ha
         here=member.holder.node,
         session=lambda: member.session.facts,
         cache=site.root / f"seen-{member.holder.node}.json",
+        manager_name=str,
         report=report if has_state else None,
     )
     reconciler = Reconciler(devices, leases, neighbours, uncounted, covered, state)

@@ -70,9 +70,9 @@ def _of_full_node(policy: Policy, node: ThisNode, chosen: Settings, *, has_takeo
         if has_disks and not has_takeover:
             yield Stop("Pacemaker's fencing would free no lease, because the daemon would not ask it", _VIEW)
         return
-    if chosen.node.name not in (each.name for each in state.members):
-        said = f"Pacemaker has no node {chosen.node.name}, so none of its resources would start here"
-        yield Stop(said, "set name in [node] to what crm_node -n prints")
+    if (me := state.member(_cib.Pacemaker().votes().node_id)) is None:
+        said = "Pacemaker does not know this node, so none of its resources would start here"
+        yield Stop(said, "wait until crm_mon -1 shows it")
         return
     against = objections.in_cib(policy, node, None)
     yield from (Stop(each.sentence, each.remedy) for each in against.found if each.enforced)
@@ -83,7 +83,7 @@ def _of_full_node(policy: Policy, node: ThisNode, chosen: Settings, *, has_takeo
     if not has_disks or has_takeover:
         return
     devices = read_fence_devices(survey.cluster_configuration(), chosen.cluster.power_agents)
-    for member in (each for each in state.members if each.name != chosen.node.name and each.id.isdigit()):
+    for member in (each for each in state.members if each != me and each.id.isdigit()):
         if why := devices.doubt(member.name) if state.stonith else "stonith-enabled is off":
             remedy = "let Pacemaker switch it off, and name an agent of your own in power_agents of [cluster]"
             said = f"Pacemaker's fencing would free no lease of {member.name}: {why}"

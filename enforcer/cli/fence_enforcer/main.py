@@ -52,7 +52,7 @@ def _of_flags(words: Sequence[str]) -> dict[str, str]:
         epilog=f"example: {NAME} --action status --plug node-2",
     )
     parser.add_argument("-o", "--action", default="", help=f"{', '.join(ACTIONS)} (default: off)")
-    parser.add_argument("-n", "--plug", default="", metavar="NODE", help="the node, as enforcer node list shows it")
+    parser.add_argument("-n", "--plug", default="", metavar="NODE", help="the node, as enforcer or Pacemaker calls it")
     parser.add_argument("--socket", default="", metavar="PATH", help="the daemon's socket, if not the one in run_dir")
     parser.add_argument("-V", "--version", action="version", version=f"{NAME} {__version__}")
     return vars(parser.parse_args(words))
@@ -68,6 +68,8 @@ def _act(told: Mapping[str, str]) -> int:
     """Raises EnforcerError."""
     action = told.get("action", "").lower() or "off"
     node = told.get("plug") or told.get("port") or told.get("nodename")
+    # Pacemaker always gives its own name as nodename. The plug differs only if pcmk_host_map has translated it.
+    target = {"node": node, **({"by_manager": True} if node == told.get("nodename") else {})}
     client = Client(told.get("socket") or control_socket(), timeout=ANSWER_S)
     if action not in ACTIONS:
         raise UsageError(f"there is no action {action}", hint=f"choose from {', '.join(ACTIONS)}")
@@ -82,16 +84,16 @@ def _act(told: Mapping[str, str]) -> int:
     elif action == "on":
         print(f"Success: {for_terminal(node)} may join again as soon as its old uses have ended")
     elif action == "status":
-        off = client.ask("evict-status", {"node": node}).get("off") is True
+        off = client.ask("evict-status", target).get("off") is True
         print(f"Status: {'OFF' if off else 'ON'}")
         return IS_OFF if off else OK
     else:
-        _off(client, node)
+        _off(client, node, target)
     return OK
 
 
-def _off(client: Client, node: str) -> None:
-    answer = client.ask("evict", {"node": node})
+def _off(client: Client, node: str, target: Mapping[str, object]) -> None:
+    answer = client.ask("evict", target)
     if answer.get("open") != {}:
         raise EnforcerError("the daemon's answer proves nothing", hint="are both programs of the same version?")
     luns = ", ".join(texts(answer, "evicted"))

@@ -16,12 +16,12 @@ storage has ended that node's writes on every LUN that the node has leased. The 
   <parameter name="plug" unique="0" required="0" obsoletes="port">
     <getopt mixed="-n, --plug=[nodename]" />
     <content type="string" />
-    <shortdesc lang="en">Name of the node, as "enforcer node list" shows it</shortdesc>
+    <shortdesc lang="en">Name of the node, in mount-enforcer or in Pacemaker</shortdesc>
   </parameter>
   <parameter name="port" unique="0" required="0" deprecated="1">
     <getopt mixed="-n, --plug=[nodename]" />
     <content type="string" />
-    <shortdesc lang="en">Name of the node, as "enforcer node list" shows it</shortdesc>
+    <shortdesc lang="en">Name of the node, in mount-enforcer or in Pacemaker</shortdesc>
   </parameter>
   <parameter name="socket" unique="0" required="0">
     <getopt mixed="--socket=[path]" />

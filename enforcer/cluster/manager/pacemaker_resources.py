@@ -46,7 +46,7 @@ class Picture:
     @property
     def me(self) -> Member | None:
         """This node. Corosync and Pacemaker agree on the number of a node, whatever its name."""
-        return next((m for m in self.state.members if m.id == str(self.votes.node_id)), None)
+        return self.state.member(self.votes.node_id)
 
 
 @dataclass(frozen=True, slots=True)

@@ -79,6 +79,10 @@ class ClusterState:
     leaving: bool = False  # Pacemaker is shutting down on the node that was asked
     _ignores_quorum: bool = False  # no-quorum-policy, after Pacemaker has applied the CIB's sets and rules
 
+    def member(self, node_id: int) -> Member | None:
+        """Find the node that has this id in corosync."""
+        return next((each for each in self.members if each.id == str(node_id)), None)
+
 
 def ignores_quorum(state: ClusterState) -> bool:
     """Tell whether ``no-quorum-policy`` is ``ignore``."""

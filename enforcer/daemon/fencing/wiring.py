@@ -48,6 +48,7 @@ async def wired(base: Base, view: ClusterView, peer_uses: PeerUses | None = None
             acting=FenceVerbs(node, store, fences, notice).verbs,
             on_leases=(NodeNews(base.news, store).hear,),
             loops=(fencings.run,),
+            findings=(fencings.names.findings,),
         )
     finally:
         await fences.close()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict, replace
 
 from enforcer.cluster.store import LeaseStore
@@ -17,6 +18,7 @@ from enforcer.daemon.queries.own_devices import OnLuns, OwnDevices, _Places, by_
 from enforcer.daemon.reporting import report
 from enforcer.model.errors import EnforcerError, UsageError
 from enforcer.model.escape import for_terminal
+from enforcer.model.manager_names import ManagerNames
 from enforcer.storage.usage import Usage
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.inspection.layers import Key, Layers, compare
@@ -71,7 +73,7 @@ class LayersVerb:
                 signs=disk.signs,
                 key=_key(disk),
                 quorum=quorum,
-                runs_on=runs_on,
+                runs_on=await self._as_in_store(runs_on),
                 own_names=names,
             )
             store = {"kind": self._store.name, "trouble": for_terminal(trouble, 1024)}
@@ -94,6 +96,15 @@ class LayersVerb:
                 }
             )
         return told
+
+    async def _as_in_store(self, members: tuple[str, ...] | None) -> tuple[str, ...] | None:
+        """Translate the cluster manager's names of nodes, to compare them with the holders of leases."""
+        if not members:
+            return members
+        names = ManagerNames()
+        with suppress(EnforcerError):  # then no holder is known either
+            names.learn(await self._store.nodes())
+        return tuple(node for name in members for node in names.nodes(name) or [name])
 
     def _held(self, it: Layers) -> list[Answer]:
         return [

@@ -7,7 +7,8 @@ from collections.abc import Mapping
 
 from enforcer.cluster.store import LeaseStore
 from enforcer.daemon.control import Answer
-from enforcer.model.errors import BadConfiguration, UsageError
+from enforcer.model.errors import BadConfiguration, EnforcerError, UsageError
+from enforcer.model.manager_names import ManagerNames
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.reservations.fence import Access, Fence
 from enforcer.workflow.reservations.lease_reservations import Reservations
@@ -17,28 +18,38 @@ class EvictVerbs:
     """Each raises EnforcerError with what helps."""
 
     def __init__(self, reservations: Reservations, store: LeaseStore, luns: ReservedLuns) -> None:
+        self._store = store
         self._reservations, self._luns, self._fence = reservations, luns, Fence(reservations, store, luns.missed)
 
     async def evict(self, request: Mapping[str, object]) -> Answer:
         """Answer only when the ``node`` is proven unable to write. It goes on if the peer goes away."""
-        node = self._node(request)
+        node = await self._node(request)
         return _told(node, await self._fence.evict(node))
 
     async def status(self, request: Mapping[str, object]) -> Answer:
         """Tell where the ``node`` may write. Without one, only see that this node could evict."""
         if "node" in request:
-            node = self._node(request)
+            node = await self._node(request)
             return _told(node, await self._fence.access(node))
         self._must_reserve()
         await self._reservations.rosters.all()
         return {}
 
-    def _node(self, request: Mapping[str, object]) -> str:
+    async def _node(self, request: Mapping[str, object]) -> str:
+        """Find the node by either of its names. With ``by_manager``, the cluster manager's name comes first."""
         node = request.get("node")
         if not isinstance(node, str) or not node:
             raise UsageError("a node is needed", hint="enforcer node list shows the names")
         self._must_reserve()
-        return node
+        records, names = await self._store.nodes(), ManagerNames()
+        if request.get("by_manager") is not True and any(each.holder.node == node for each in records):
+            return node
+        names.learn(records)
+        if why := names.ambiguity(node):
+            raise EnforcerError(f"nobody is evicted, because {why}", hint="enforcer status has the remedy")
+        meant = names.nodes(node)
+        live = [each.holder.node for each in records if each.live and each.holder.node in meant]
+        return next(iter(live or meant), node)  # a boot that was renamed has two
 
     def _must_reserve(self) -> None:
         if self._luns.none or not self._reservations.wanted:

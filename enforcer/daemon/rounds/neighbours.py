@@ -115,6 +115,7 @@ class Neighbours:
         here: str,
         session: Callable[[], SessionFacts | None],
         cache: Path,
+        manager_name: Callable[[], str],
         old_maps: Callable[[], frozenset[str]] = frozenset,
         kept: KeptLeases | None = None,
         former: FormerNames | None = None,
@@ -130,6 +131,7 @@ class Neighbours:
         """``here``: this node's name. ``session()``: its session now, None for a store without sessions.
 
         ``cache``: a file that keeps what the others see, for a daemon that starts while the store is out of reach.
+        ``manager_name()``: the entry with this boot's name in the cluster manager, or "".
         ``old_maps()`` of logical volumes and ``kept`` leases are published for people on other nodes.
         ``initiators``: None on a node that reserves nothing.
         """
@@ -147,6 +149,7 @@ class Neighbours:
         self._own_uses = None if devices.alone else own_uses
         self._peer_uses = peer_uses
         self._homes = homes
+        self._manager_name = manager_name
         self._claimant = claimant
         self._comparer = comparer
         self._absences = store if isinstance(store, TellsAbsences) else None
@@ -172,6 +175,8 @@ class Neighbours:
             mine = replace(mine, initiators=self._initiators(), reserves=True)
         if homes := self._homes():
             mine = replace(mine, homes=homes)
+        if entry := self._manager_name():
+            mine = replace(mine, manager_name=entry)
         mine = self._claimant.added_to(mine) if self._claimant else mine
         mine = self._comparer.added_to(mine) if self._comparer else mine
         old, kept = self.old_maps(), self._kept.to_publish() if self._kept else {}

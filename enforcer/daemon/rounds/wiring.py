@@ -85,6 +85,7 @@ def wire(
         here=me.node,
         session=core.session.facts,
         cache=base.seen_file,
+        manager_name=base.own_manager_name.entry,
         old_maps=lambda: volumes.old_maps.names,
         kept=leases.kept,
         former=FormerNames(base.machine.former_names, me, store, notice, since_ns=base.began_ns),

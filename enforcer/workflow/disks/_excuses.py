@@ -65,7 +65,7 @@ class Excuses:
             return False
         if self.asker.guest_disk is not None:
             return True
-        if self.asker.vouched and any(_is_same_host(mark.owner or "", member) for member in self.asker.members):
+        if self.asker.vouched and any(self._is_owner(member, mark) for member in self.asker.members):
             return True
         return bool(self._owners(mark)) and not self.doubt(device, mark)
 
@@ -83,6 +83,10 @@ class Excuses:
         peers = [replace(peer, unleased=frozenset()) if peer.unleased else peer for peer in self.peers]
         idle = replace(self, leases=(), peers=peers)
         return not self.at_once(device, mark) and idle.at_once(device, mark)
+
+    def _is_owner(self, member: str, mark: Mark) -> bool:
+        """Tell whether a node of the cluster manager has left the mark, which has its host name."""
+        return _is_same_host(mark.owner or "", member) or any(peer.is_called(member) for peer in self._owners(mark))
 
     def _owners(self, mark: Mark) -> list[Peer]:
         """Several nodes have one system ID if they were cloned."""

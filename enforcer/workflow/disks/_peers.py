@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from enforcer.cluster.claims import fence_command
-from enforcer.model import disk_facts, node_state
+from enforcer.model import disk_facts, manager_names, node_state
 from enforcer.model.disk_claims import Claim
 from enforcer.model.lease import HeldLease, Holder, NodeRecord
 from enforcer.model.node_state import Gate, Guard, NodeState
@@ -26,6 +26,11 @@ class Peer:
     unleased: frozenset[str] | None  # see ``Published.unleased``
     damaged: bool = False  # a record of it cannot be read, so it may have said anything
     claims: Mapping[str, Claim] = field(default_factory=dict)
+    manager_name: str = ""  # that this boot has recorded
+
+    def is_called(self, name: str) -> bool:
+        """Tell whether the cluster manager may mean this node by that name."""
+        return manager_names.fits(name, self.node, self.manager_name)
 
     def may_write_unasked(self, disk: Collection[ResourceId]) -> bool:
         """True if it has said that it is detached, only records, or leaves a part of the disk unguarded."""
@@ -83,10 +88,12 @@ def silent_and_asking(records: Iterable[NodeRecord], *, has_pods: bool) -> dict[
 
 def _peer(records: list[NodeRecord]) -> Peer:
     holder = records[0].holder
-    told = disk_facts.read(next((each.luns for each in records if each.luns), ()))
+    entries = next((each.luns for each in records if each.luns), ())
+    told, called = disk_facts.read(entries), manager_names.names_in(entries).get(holder.boot_id, "")
     state = node_state.read(told.state, told.luns | told.former)
     names = frozenset({holder.node, told.host, told.system_id} - {""})
     is_present = state is not None and state.boot_id == holder.boot_id
     damaged = any(each.damaged for each in records)
     state = state if is_present else None
-    return Peer(holder.node, holder.boot_id, records[0].live, names, state, told.unleased, damaged, told.claims or {})
+    claims = told.claims or {}
+    return Peer(holder.node, holder.boot_id, records[0].live, names, state, told.unleased, damaged, claims, called)

@@ -8,6 +8,7 @@ A fencing counts only if it certainly ended the boot that holds the leases:
   lost its history gets it back from other nodes, with the times of their clocks.
 - It took the node's power, or reset the node. After a fencing that only cuts the node off its storage or its network,
   the node runs on. Its leases stay, and the log says what to type.
+- Its target is the name that the boot has recorded (``model/manager_names.py``), and that name fits no other node.
 
 A freshly started manager learns its history of fencings late. So a boot that is first seen then is compared with the
 history as it is ``SETTLE_S`` later. A boot that was compared with the whole history before stays so: whatever makes the
@@ -29,6 +30,8 @@ from enforcer.cluster.store import LeaseStore, look
 from enforcer.cluster.view import ClusterView, Fencing, NoCluster
 from enforcer.model.errors import EnforcerError, StoreUnavailable
 from enforcer.model.lease import Denied, HeldLease, Holder
+from enforcer.model.manager_names import ManagerNames, fits
+from enforcer.model.roster import Boot, boot_of
 
 log = logging.getLogger(__name__)
 EVERY_S = 5.0
@@ -40,12 +43,31 @@ SETTLE_S = 30.0
 class _Boot:
     """A boot of another node, and what is known of the fencings of its node."""
 
+    name: str  # that it has recorded, or ""
     since_s: float  # monotonic clock: what was done before does not count
     fencings: int  # so many were over by then
     whole: bool  # the manager knew all of them: it had answered for long enough
     alive_since_s: float | None = None  # it was fenced since, and lives
     doubt: str = ""  # why it may live although it was fenced
     over: bool = False  # recorded as fenced
+
+
+@dataclass(frozen=True, slots=True)
+class _History:
+    """The fencings that one look has shown."""
+
+    fencings: tuple[Fencing, ...] = ()
+    at_s: float = 0.0  # monotonic clock
+    whole: bool = False  # the manager had answered for long enough
+
+    def of(self, node: str, name: str) -> list[Fencing]:
+        """Select those of a boot that has recorded this name."""
+        return [fencing for fencing in self.fencings if fits(fencing.node, node, name)]
+
+    def new_boot(self, node: str, name: str) -> _Boot | None:
+        """Begin to count a boot's fencings from this look on. None while one is under way."""
+        mine = self.of(node, name)
+        return _Boot(name, self.at_s, len(mine), self.whole) if all(map(_is_over, mine)) else None
 
 
 class ManagerFencings:
@@ -72,6 +94,8 @@ class ManagerFencings:
         self._view, self._store, self._node, self._notice = view, store, node, notice
         self._with_facts = with_facts or (lambda kind, sentence, _: notice(kind, sentence))
         self._boots: dict[tuple[str, str], _Boot] = {}
+        self.names = ManagerNames()
+        self._history = _History()
         self._heard_since_s: float | None = None  # the manager has answered each time since then
         self._looking = asyncio.Lock()
         self._trouble = ""
@@ -121,37 +145,55 @@ class ManagerFencings:
 
     async def _look(self, *, is_poll: bool) -> frozenset[str]:
         seen = await look(self._store)
-        if is_poll and self._shared_store:  # a use that waits has no time for a second read of the store
-            others = [each.holder for each in await seen.nodes() if each.live and each.holder.node != self._node]
-            self._peers = {(each.node, each.boot_id) for each in others}
         holders = {_boot_of(h): h.lease.holder for h in await seen.leases() if h.lease.holder.node != self._node}
         holders |= {(each.node, each.boot_id): each for each in self._users()}
+        if is_poll and self._shared_store:  # a use that waits has no time for a second read of the store
+            records = await seen.nodes()
+            self._peers = {boot_of(each.holder) for each in records if each.live and each.holder.node != self._node}
+            self.names.learn(records, holders)
         known = dict.fromkeys(self._peers) | holders
         for gone in self._boots.keys() - known:
             del self._boots[gone]
         if not holders and not self._shared_store:
             return frozenset()
         told = await self._fencings()  # after the boots were read, and all of them together
+        before, now = self._history, _History(told, time.monotonic(), self._settled())
+        if not is_poll and self._shared_store and told != before.fencings:  # the last poll's names are too old
+            self.names.learn(await seen.nodes(), known)
+        self._history = now
         ended = []
         for key, holder in known.items():
-            of_node = [fencing for fencing in told if fencing.node == key[0]]
-            old = [fencing for fencing in of_node if fencing.done or fencing.abandoned]
-            boot = self._boots.get(key)
+            boot, name = self._boots.get(key), self.names.recorded(key)
+            old = [*filter(_is_over, now.of(key[0], name))]
+            if boot is not None and boot.name != name:
+                boot = self._renamed(key, boot, name, before)
             if boot is None:
-                if len(old) == len(of_node):
-                    self._boots[key] = _Boot(time.monotonic(), len(old), self._settled())
+                if boot := now.new_boot(key[0], name):
+                    self._boots[key] = boot
             elif holder is None:  # a fencing that finds no lease must not free one that is taken later
                 if self._struck(boot, old):
                     boot.since_s, boot.fencings = time.monotonic(), len(old)
                 boot.alive_since_s, boot.doubt = None, ""
             elif not boot.over and (struck := self._struck(boot, old)):
-                if all(fencing.doubt for fencing in struck):
+                ambiguity = self.names.ambiguity(name or key[0])
+                if ambiguity or all(fencing.doubt for fencing in struck):
                     boot.since_s, boot.fencings = time.monotonic(), len(old)
-                    self._doubtful(holder, boot, struck[-1].doubt)
+                    self._doubtful(holder, boot, struck[-1].node, ambiguity or struck[-1].doubt)
                 else:
                     ended.append((holder, boot))
         # last, because the store may fail: later, nobody could tell any more which of the others may run on
         return frozenset([holder.node for holder, boot in ended if await self._ended(holder, boot)])
+
+    def _renamed(self, key: Boot, boot: _Boot, name: str, before: _History) -> _Boot | None:
+        """Count a boot's fencings under the name that it has recorded since the look ``before``.
+
+        It was running then, so no earlier fencing has ended it. But a later one may be over already.
+        """
+        del self._boots[key]
+        if renamed := before.new_boot(key[0], name):
+            self._boots[key] = renamed
+            renamed.over = boot.over
+        return renamed
 
     async def _fencings(self) -> tuple[Fencing, ...]:
         try:
@@ -183,8 +225,8 @@ class ManagerFencings:
             boot.since_s, boot.fencings, boot.whole = now_s, len(old), self._settled()
         return []
 
-    def _doubtful(self, holder: Holder, boot: _Boot, doubt: str) -> None:
-        boot.doubt = f"{self._view.name} has fenced {holder.node}, but {doubt}"
+    def _doubtful(self, holder: Holder, boot: _Boot, target: str, doubt: str) -> None:
+        boot.doubt = f"{self._view.name} has fenced {target}, but {doubt}"
         log.warning("%s: its leases stay; %s", boot.doubt, _remedy(holder))
         self._notice("fence-unproven", f"{boot.doubt}: its leases stay")
 
@@ -214,6 +256,10 @@ class ManagerFencings:
         if now_s - boot.alive_since_s > self._store.gone_after_s + SLACK_S:
             log.warning("fencings of %s are of an earlier boot: %s", node, why)
             boot.since_s, boot.alive_since_s = now_s, None
+
+
+def _is_over(fencing: Fencing) -> bool:
+    return fencing.done or fencing.abandoned
 
 
 def _boot_of(held: HeldLease) -> tuple[str, str]:

@@ -31,7 +31,8 @@ async def lease_decides(consent: Consent, store: LeaseStore, node: str, request:
     with suppress(TimeoutError):
         async with asyncio.timeout(_STORE_S):
             peers = await OwnerFacts(store, node).peers()
-        if present <= {peer.node for peer in peers if not peer.doubt(device.resources)}:
+        meant = ([peer for peer in peers if peer.is_called(name)] for name in present)
+        if all(len(some) == 1 and not some[0].doubt(device.resources) for some in meant):
             request.opinion = _UNREAD
             return True
     return False

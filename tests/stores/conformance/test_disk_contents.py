@@ -53,7 +53,15 @@ class Guest:
         self.comparer = Comparer(here, devices, own, tracked, file, StoreState(), lifetimes=lifetimes, nearby=nearby)
         report = Report(node.holder, policy, Coverage(devices, policy, knows_all=not nearby), dict, tuple, "")
         self._neighbours = Neighbours(
-            store, devices, policy, here=here, session=dict, cache=root / "seen", report=report, comparer=self.comparer
+            store,
+            devices,
+            policy,
+            here=here,
+            session=dict,
+            cache=root / "seen",
+            manager_name=str,
+            report=report,
+            comparer=self.comparer,
         )
 
     @property

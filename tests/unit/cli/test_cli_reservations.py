@@ -122,10 +122,10 @@ def test_no_other_action_evicts_and_each_mistake_gives_1(daemon, fence):
 
 
 def test_a_mapped_name_goes_before_that_of_pacemaker(daemon, monkeypatch):
-    for lines in ("nodename=a", "port=b\nnodename=a"):
+    for lines in ("nodename=a", "port=b\nnodename=a", "plug=a\nnodename=a"):
         monkeypatch.setattr(sys, "stdin", io.StringIO(f"socket={daemon.path}\n{lines}"))
         agent.main([])
-    assert [request["node"] for request in daemon.requests] == ["a", "b"]
+    assert [(x["node"], "by_manager" in x) for x in daemon.requests] == [("a", True), ("b", False), ("a", True)]
 
 
 def test_the_metadata_names_every_action():

@@ -295,12 +295,20 @@ def test_a_fencing_that_frees_no_lease_stops_it_unless_there_is_another_takeover
     [
         ("store", {"ttl_s": 30.0}, "the failover of fs can be refused"),
         ("cluster", {"view": ViewKind.NONE}, 'set view = "pacemaker"'),
-        ("node", {"name": "other"}, "Pacemaker has no node other"),
     ],
 )
 def test_a_setting_with_which_a_failover_fails_stops_it(beside, section, values, said):
     beside.change(section, **values)
     assert said in beside.stop()
+
+
+def test_pacemaker_may_have_another_name_for_this_node_but_must_know_it(beside, cluster):
+    beside.change("node", name="other")
+    assert beside.plan().files
+    cluster.cib = cib(POWER.replace("ipmilan", "scsi"), FS)
+    assert f"would free no lease of {THERE}" in beside.stop()
+    cluster.names = [THERE]
+    assert "Pacemaker does not know this node" in beside.stop()
 
 
 def test_a_pair_must_reserve_the_luns_of_the_resources(beside):

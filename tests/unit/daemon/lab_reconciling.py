@@ -56,6 +56,7 @@ class Round:
             here=ME.node,
             session=lambda: self.session,
             cache=self.cache,
+            manager_name=str,
         )
         self.reconciler = Reconciler(node.devices, node.leases, neighbours, self.uncounted, covered, self.state)
 

@@ -16,7 +16,9 @@ from enforcer.cluster.board import DoubleUse
 from enforcer.cluster.view import ClusterView, NoCluster, Opinion, Quorum, Stance, Use
 from enforcer.daemon.queries.layers_verb import LayersVerb
 from enforcer.daemon.queries.own_devices import OwnDevices
+from enforcer.model import manager_names
 from enforcer.model.errors import UsageError
+from enforcer.model.lease import NodeRecord
 from enforcer.model.resource import Device, DevNum
 from enforcer.storage.usage import Usage, Writer
 from enforcer.workflow.inspection.layers import Sign
@@ -100,6 +102,14 @@ def test_the_cluster_manager_is_asked(node: Node, lab: Lab) -> None:
     (it,) = lab.layers(SECOND)
     assert it["cluster"] == {"kind": "pacemaker", "quorum": "lost", "runs_on": ["node-2"]}
     assert any("runs it on node-2" in sentence for sentence in it["disagreements"])
+
+
+def test_the_cluster_manager_may_have_another_name_for_the_holder(node: Node, lab: Lab) -> None:
+    node.store.hold(B, ME)
+    node.store.seen = (NodeRecord(ME, "", (manager_names.entry(ME.boot_id, "node-2"),), live=True),)
+    lab.view = Pacemaker()
+    (it,) = lab.layers(SECOND)
+    assert it["cluster"]["runs_on"] == ["node-2"] and not any("runs it on" in each for each in it["disagreements"])
 
 
 def test_who_waits_or_was_refused_is_no_use(node: Node, lab: Lab) -> None:

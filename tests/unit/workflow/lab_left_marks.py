@@ -12,7 +12,7 @@ from lab_node import OTHER, SECOND, A, B
 from lab_waiting import LONG_S
 
 from enforcer.daemon.disks.veto_verb import VetoVerb
-from enforcer.model import node_state, request_clock
+from enforcer.model import manager_names, node_state, request_clock
 from enforcer.model.disk_facts import Published
 from enforcer.model.lease import NodeRecord
 from enforcer.model.node_state import Guard, LunGuard, NodeState
@@ -27,10 +27,13 @@ ID, HOST = "ha1", "db2.example.org"  # the system ID in PV
 ENFORCES = LunGuard(Guard.ENFORCE)
 
 
-def peer(holder=OTHER, *, live=True, guard=ENFORCES, luns=(A.lun, B.lun), unleased=(), names=(HOST, ID), **state):
+def peer(
+    holder=OTHER, *, live=True, guard=ENFORCES, luns=(A.lun, B.lun), unleased=(), names=(HOST, ID), called="", **state
+):
     """Make the record of a node, as its daemon would publish it."""
     state = NodeState(**{"boot_id": holder.boot_id, "guards": dict.fromkeys(luns, guard), **state})
     told = Published(frozenset(luns), host=names[0], system_id=names[1])
+    told = replace(told, manager_name=called and manager_names.entry(holder.boot_id, called))
     told = told if unleased is None else replace(told, unleased=frozenset(unleased))
     told = replace(told, state=node_state.write(state, luns) if guard else "")
     return NodeRecord(holder, "digest", tuple(told.entries()), live)

@@ -23,6 +23,7 @@ from enforcer.model.resource import Mode
 from enforcer.workflow.leasing.sharing import Want
 from enforcer.workflow.requests import lease_mode
 
+THIRD = replace(OTHER, node="node-3", boot_id="boot-3")
 WHOLE = Votes(1, quorate=True, two_node=False, total=2, expected=2)
 CIB = """<configuration><resources><primitive id="fs"><instance_attributes id="a">
 <nvpair id="b" name="device" value="/dev/sdb"/></instance_attributes></primitive></resources></configuration>"""
@@ -77,6 +78,11 @@ def test_the_agent_gets_a_free_disk_without_a_read(cluster, store):
     assert (verdict.effect, verdict.reason, cluster.reads) == (Effect.PERMIT, "the lease is held here", 0)
 
 
+def test_a_peer_counts_by_the_name_that_it_has_recorded(cluster):
+    cluster.members[1], cluster.store.seen = ("ring-2", 2, "true"), (peer(called="ring-2"),)
+    assert cluster.mount().effect is Effect.PERMIT and cluster.reads == 0
+
+
 def test_the_lease_of_another_node_refuses_it(cluster):
     cluster.store.hold(B)
     verdict = cluster.mount()
@@ -88,6 +94,8 @@ DOUBTS = {
     "a peer has no session": lambda c: setattr(c.store, "seen", (peer(live=False),)),
     "a peer does not see the disk": lambda c: setattr(c.store, "seen", (peer(luns=(A.lun,)),)),
     "a peer uses it without a lease": lambda c: setattr(c.store, "seen", (peer(unleased=(B.lun,)),)),
+    "the peer is another node of Pacemaker": lambda c: setattr(c.store, "seen", (peer(called="ring-3"),)),
+    "the name fits two peers": lambda c: setattr(c.store, "seen", (peer(), peer(THIRD, called=OTHER.node))),
     "a remote node has no gate": lambda c: c.members.append(("far", "far", "true")),
     "a node is offline": lambda c: c.members.__setitem__(1, (OTHER.node, 2, "false")),
     "a vote is missing": lambda c: setattr(c, "votes", replace(WHOLE, expected=3)),

@@ -314,6 +314,13 @@ async def test_a_cluster_manager_may_know_a_host_with_or_without_its_domain(site
     assert works(await site.asks(asker=Asker(vouched=True, members=(member,)))) is excused
 
 
+@pytest.mark.parametrize(("called", "excused"), [("ring-2", True), ("ring-3", False)])
+@story
+async def test_a_cluster_manager_vouches_for_the_mark_of_a_host_that_it_knows_by_any_name(site, called, excused):
+    site.store.seen, site.content = (peer(called=called, mode="audit"),), lambda _: mmp(HOST)
+    assert works(await site.asks(asker=Asker(vouched=True, members=("ring-1", "ring-2")))) is excused
+
+
 @pytest.mark.parametrize("owner", [HOST, "guest"])
 @story
 async def test_a_mark_that_is_written_late_in_the_watch_refuses(site, owner):

@@ -14,6 +14,7 @@ from enforcer.daemon.queries.keys_verb import KeysVerb
 from enforcer.daemon.reserving.evict_verbs import EvictVerbs
 from enforcer.model.errors import EnforcerError, StoreUnavailable, UsageError
 from enforcer.model.lease import Guarantee, NodeRecord
+from enforcer.model.manager_names import entry
 from enforcer.model.resource import Mode, ResourceId
 from enforcer.model.volumes import WISHES
 from enforcer.storage.reservations import new_key
@@ -29,11 +30,12 @@ def _no_waiting(monkeypatch):
     monkeypatch.setattr(membership, "WAIT_S", 0)
 
 
-def store_of(node):
-    world = node.world
+def store_of(node, called=None):
+    world, called = node.world, called or {}
 
     async def nodes():
-        return tuple(NodeRecord(holder, "", (), True) for holder in world.present.values())
+        holders = world.present.values()
+        return tuple(NodeRecord(x, "", (entry(x.boot_id, called.get(x.node, "")),), True) for x in holders)
 
     async def leases():
         return tuple(map(world.witness().held, world.records.values()))
@@ -41,8 +43,9 @@ def store_of(node):
     return SimpleNamespace(nodes=nodes, leases=leases, rosters=node.store.rosters)
 
 
-def agent(node):
-    return EvictVerbs(node.reservations, store_of(node), node.luns)
+def agent(node, called=None):
+    """``called``: Pacemaker's names of the nodes."""
+    return EvictVerbs(node.reservations, store_of(node, called), node.luns)
 
 
 async def cluster(world, by):
@@ -75,6 +78,34 @@ async def test_a_node_that_does_not_use_the_lun_evicts_its_holder_and_keeps_it_o
     assert not any(one.writes())
     await one.umount()
     assert not (await agent(two).status(ONE))["off"] and await one.mount() == ""
+
+
+@pytest.mark.parametrize("by", TRANSPORTS[:1])
+@pytest.mark.parametrize(
+    ("called", "asked"),
+    [
+        ({"node-1": "ring-1"}, {"node": "ring-1", "by_manager": True}),
+        ({"node-1": "ring-1"}, {"node": "ring-1"}),
+        ({"node-1": "ring-1"}, {"node": "node-1", "by_manager": True}),
+        ({"node-1": "node-2", "node-2": "node-1"}, {"node": "node-2", "by_manager": True}),
+        ({"node-1": "node-2", "node-2": "node-1"}, {"node": "node-1"}),  # as pcmk_host_map has translated it
+    ],
+    ids=str,
+)
+@story
+async def test_a_node_is_evicted_by_either_of_its_names(world, by, called, asked):
+    one, two = await cluster(world, by)
+    assert (await agent(two, called).evict(asked))["node"] == "node-1"
+    assert not any(one.writes()) and all(two.writes()) and (await agent(two, called).status(asked))["off"]
+
+
+@pytest.mark.parametrize("by", TRANSPORTS[:1])
+@story
+async def test_a_name_that_fits_two_nodes_evicts_nobody(world, by):
+    one, two = await cluster(world, by)
+    with pytest.raises(EnforcerError, match="the name ring fits node-1 and node-2"):
+        await agent(two, {"node-1": "ring", "node-2": "ring"}).evict({"node": "ring", "by_manager": True})
+    assert all(one.writes()) and all(two.writes())
 
 
 @everywhere

@@ -1,0 +1,41 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The name that the cluster manager gives this boot. A file keeps it for a daemon that starts while that is down."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from enforcer.linux import atomic_file
+from enforcer.model import manager_names
+
+_FILE = "manager-name"  # in the run directory; it has the published entry
+
+
+class OwnManagerName:
+    """``changed()`` has the name published at once, because a resource may start and the node die right after."""
+
+    def __init__(self, run_dir: Path, boot_id: str, changed: Callable[[], None]) -> None:
+        self._file = run_dir / _FILE
+        self._boot_id = boot_id
+        self._changed = changed
+        self._stored = ""
+        with suppress(OSError, UnicodeError):
+            self._stored = manager_names.names_in(self._file.read_text("utf-8").splitlines()).get(boot_id, "")
+        self._name = self._stored
+
+    def hear(self, name: str) -> None:
+        """Take note of an answer of the manager."""
+        if name != self._name:
+            self._name = name
+            self._changed()
+
+    def entry(self) -> str:
+        """Return the entry to publish, or "". Each round calls it, so a file that found no room is written later."""
+        entry = manager_names.entry(self._boot_id, self._name) if self._name else ""
+        if self._name != self._stored:
+            with suppress(OSError):
+                atomic_file.write(self._file, entry + "\n")
+                self._stored = self._name
+        return entry

@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Matches the cluster manager's names of nodes with those in the lease store. No I/O.
+
+Each boot publishes the name that the manager gives it. The entry has the boot id, because a store may keep a node's
+entries through a reboot. A boot without an entry goes by its node's name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from shlex import quote
+
+from enforcer.model.disk_facts import MANAGER_NAME
+from enforcer.model.findings import Finding, finding
+from enforcer.model.lease import NodeRecord
+from enforcer.model.roster import Boot, boot_of
+
+
+def entry(boot_id: str, name: str) -> str:
+    """Write the entry that a boot publishes."""
+    return f"{MANAGER_NAME}{boot_id}:{name}"
+
+
+def names_in(entries: Iterable[str]) -> dict[str, str]:
+    """Read the manager's names among a node's entries, by boot id."""
+    told = [each.removeprefix(MANAGER_NAME).partition(":") for each in entries if each.startswith(MANAGER_NAME)]
+    return {boot_id: name for boot_id, _, name in told if name}
+
+
+def fits(name: str, node: str, recorded: str) -> bool:
+    """Tell whether the manager may mean this boot. Pacemaker ignores the case of names."""
+    return name.lower() == recorded.lower() if recorded else name == node
+
+
+class ManagerNames:
+    """The boots of all nodes, this one included, each with the name that it has recorded."""
+
+    def __init__(self) -> None:
+        self._recorded: dict[Boot, str] = {}  # "" for none
+
+    def learn(self, records: Iterable[NodeRecord], also: Iterable[Boot] = ()) -> None:
+        """Replace the boots by those in the records, and ``also`` these.
+
+        A boot keeps its name while it is known, because a new session or the node's next boot may replace its record.
+        """
+        boots, told = {*also}, dict[Boot, str]()
+        for record in records:
+            boots.add(boot_of(record.holder))
+            told |= {(record.holder.node, boot_id): name for boot_id, name in names_in(record.luns).items()}
+        self._recorded = {boot: told.get(boot) or self.recorded(boot) for boot in boots}
+
+    def recorded(self, boot: Boot) -> str:
+        """Return the name that a boot has recorded, or ""."""
+        return self._recorded.get(boot, "")
+
+    def nodes(self, name: str) -> list[str]:
+        """List the nodes that the manager may mean by a name."""
+        return sorted({node for node, _ in self._boots(name)})
+
+    def ambiguity(self, name: str) -> str:
+        """Say which nodes share a name; "" if it fits one at most. A boot that was renamed is one node."""
+        nodes = self.nodes(name)
+        if len(nodes) < 2 or len({boot_id for _, boot_id in self._boots(name)}) < 2:
+            return ""
+        return f"the name {name} fits {' and '.join(nodes)}"
+
+    def findings(self) -> list[Finding]:
+        """Make one finding for each name that fits several nodes."""
+        found = []
+        for name in sorted({name.lower(): name for name in sorted(self._recorded.values()) if name}.values()):
+            if why := self.ambiguity(name):
+                said = f"in Pacemaker, {why}, so a fencing of it frees no lease"
+                retire = " or ".join(f"enforcer node retire {quote(node)}" for node in self.nodes(name))
+                remedy = f"give each node its own name in corosync.conf; if one has left for good: {retire}"
+                found.append(finding("peer-name-ambiguous", name, said, remedy))
+        return found
+
+    def _boots(self, name: str) -> list[Boot]:
+        return [boot for boot, recorded in self._recorded.items() if fits(name, boot[0], recorded)]
