@@ -65,6 +65,7 @@ from enforcer.daemon.reporting.news import to_all
 from enforcer.daemon.reserving import wiring as reserving_wiring
 from enforcer.daemon.rounds import wiring as rounds_wiring
 from enforcer.daemon.rounds._blockers import Blockers
+from enforcer.daemon.standby import wiring as standby_wiring
 from enforcer.daemon.store_opening import open_store
 from enforcer.daemon.tasks import Tasks
 from enforcer.linux.accounts import group_id
@@ -228,6 +229,7 @@ async def put_together(
     pending = Pending(base.settings, files, core.session, policy_given=start.policy_given)
     features = together(features, warnings, homes, hold, cib_wiring.wire(cib, view))
     features = together(features, Feature(findings=(lambda: cib.found, *([comparer.findings] if comparer else []))))
+    features = together(features, standby_wiring.wire(base, core, outdated.watch, accept))
     features = together(features, Feature(status=(pending.status,), loops=(files.run,)))
 
     # The parts that stand in front of all features.

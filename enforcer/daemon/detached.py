@@ -83,7 +83,7 @@ async def _change_state(store: LeaseStore, node: str, records: Sequence[NodeReco
     me = next((each for each in nodes if each.node == node), None)
     if me is None or me.state is None or me.luns is None:
         return ""  # the others know nothing of its gate
-    state = replace(me.state, gate=node_state.Gate.OFF, findings=(), removed=removed)
+    state = replace(me.state, gate=node_state.Gate.OFF, findings=(), obstacles=(), removed=removed)
     if me.live:
         entries = next(each.luns for each in records if each.holder.node == node and each.live)
         kept = {entry for entry in entries if not entry.startswith(disk_facts.STATE)}

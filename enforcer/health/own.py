@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from enforcer.audit.loose import mapping, mappings, number, text, texts
-from enforcer.health import _stranded
+from enforcer.health import _stranded, standby
 from enforcer.model.findings import CODES, Finding, finding, some
 from enforcer.model.plural import counted
 
@@ -41,6 +41,7 @@ def of_status(status: Status) -> list[Finding]:
         *_leases(status),
         *map(_group_disk, mappings(status, "unguarded_group_disks")),
         *_gate(status),
+        *standby.of_standby(status),
     ]
 
 

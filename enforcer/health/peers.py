@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import re
+import time
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -17,11 +18,13 @@ from enforcer.model._moves import to_follow
 from enforcer.model.findings import CODES, Finding, finding, some
 from enforcer.model.lease import NodeRecord
 from enforcer.model.node_state import Gate, Guard, LunGuard, NodeState
+from enforcer.model.obstacles import Obstacle
 from enforcer.model.resource import ResourceId
 
 _UNASKED = (Guard.OFF, Guard.AUDIT)
 _UNLISTED = {Guard.MIXED: (Guard.ENFORCE,), Guard.PARTS: _UNASKED}  # and the guards that the LUN itself may have
 _DAMAGED = 'see "A record that cannot be read" in docs/when-parts-fail.md'
+_SHUTDOWN_S = 15 * 60  # a reboot of a large server may take that long
 _NO_GATE = LunGuard(Guard.OFF)
 
 
@@ -46,6 +49,17 @@ class Peer:
     @property
     def is_removed(self) -> bool:
         return self.state is not None and self.state.removed
+
+    @property
+    def has_just_shut_down(self) -> bool:
+        """Its clock may be ahead of this node's."""
+        state = self.state
+        return not self.live and state is not None and abs(int(time.time()) - state.shutdown_s) < _SHUTDOWN_S
+
+    @property
+    def obstacles(self) -> tuple[Obstacle, ...]:
+        """Those of a node that is silent or has no gate are out of date."""
+        return self.state.obstacles if self.state is not None and self.live and not self.is_detached else ()
 
     @property
     def guards(self) -> Mapping[str, LunGuard]:
@@ -179,6 +193,10 @@ def _about(peer: Peer, guarded: _Guarded) -> Iterator[Finding]:
         if peer.live:
             remedy = _DAMAGED if peer.damaged else to_return(peer) if peer.is_detached else ""
             yield finding("peer-unknown", node, said, remedy, disks)
+        elif peer.has_just_shut_down and not peer.is_detached:
+            yield finding(
+                "peer-shut-down", node, f"{node} has shut down cleanly, less than 15 minutes ago", disks=disks
+            )
         else:
             yield finding("peer-silent", node, said, to_return(peer), disks)
 
@@ -207,6 +225,8 @@ def to_return(peer: Peer) -> str:
     if peer.live:
         is_older = peer.version.startswith(("0.4.", "0.5."))  # the first that publish a state
         return f"on {peer.node}: {'systemctl start enforcerd' if is_older else 'enforcer on'}"
+    if peer.has_just_shut_down:
+        return f"wait for {peer.node}, or start it"
     return f"start enforcerd there; or, if it has left these disks for good, {retire}"
 
 

@@ -231,7 +231,7 @@ CODES: dict[str, Code] = {
     "reservation-without-lun": _warning(
         Verdict.BUT,
         "an entry of reservation names no LUN",
-        "write the LUN's WWN in reservation in [lost] on each node, then: enforcer drain && systemctl restart enforcerd",
+        "write its WWN in reservation in [lost] on each node, then: enforcer drain && systemctl restart enforcerd",
     ),
     "boot-starts-stack": _warning(Verdict.BUT, "the next boot may start a shared stack", "enforcer setup --hold"),
     "certificate-expires": _warning(Verdict.BUT, "a certificate of the store expires soon", "renew it"),
@@ -304,6 +304,9 @@ CODES: dict[str, Code] = {
         "mount bpffs if it is gone, and start enforcerd without --no-pin",
     ),
     "protection-gap": _warning(Verdict.BUT, "this kernel cannot shield all of the gate from root", "enforcer doctor"),
+    "peer-shut-down": Code(
+        Severity.INFO, Verdict.BUT, "another node has just shut down", "wait for it, or start it", published=False
+    ),
     "disk-nameless": Code(
         Severity.INFO,
         Verdict.BUT,
@@ -313,7 +316,7 @@ CODES: dict[str, Code] = {
 }
 NEVER_ACCEPTED = "two-writers"
 #: Their subject is a node.
-BETWEEN_NODES = ("peer-unguarded", "peer-moved", "unguarded-here", "peer-unknown", "peer-silent")
+BETWEEN_NODES = ("peer-unguarded", "peer-moved", "unguarded-here", "peer-unknown", "peer-silent", "peer-shut-down")
 _RANKS = {code: rank for rank, code in enumerate(CODES)}
 
 

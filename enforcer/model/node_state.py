@@ -13,6 +13,8 @@ luns      a letter of ``Guard`` for each published name in sorted order, as runs
 more      by name, the letter of each part that differs from its LUN, and of each disk that the system lives on
 same      the same for parts that do not differ, if another node lists them in ``more``. Two nodes are compared on a
           part only if both list it, because a volume may be active on one alone
+standby   its obstacles to takeovers (``obstacles.py``), each as a list of its fields; only if it has any
+shutdown  the time at which it has shut down without a lease, in seconds since 1970; only then
 findings  for each code: severity, how many there are, whether all are accepted, and the first subject
 ========  ==============================================================================================================
 """
@@ -28,12 +30,13 @@ from itertools import groupby
 from typing import Any, NamedTuple
 
 from enforcer.model.findings import Severity
+from enforcer.model.obstacles import Obstacle
 from enforcer.model.resource import ResourceId
 
 SMALL_BYTES = 960  # as a string of JSON; with all that belongs to it, such a state fits into sanlock's 1 KiB
 _MOST_PARTS = 40  # that differ from their LUNs
 _MOST_SUBJECT = 80
-_MOST_CHARS, _MOST_READ = 1 << 18, 500  # of a state; of its findings, or the steps of its parts. No node writes more
+_MOST_CHARS, _MOST_READ = 1 << 18, 500  # of a state; of its findings, obstacles, or steps of parts
 _NO_GUARD = "-"
 _RUN = re.compile(r"([0-9]{1,6})(.)")
 
@@ -90,6 +93,8 @@ class NodeState:
     guards: Mapping[str, LunGuard] = field(default_factory=dict)  # by LUN
     findings: tuple[Summary, ...] = ()
     removed: bool = False
+    obstacles: tuple[Obstacle, ...] = ()
+    shutdown_s: int = 0
 
 
 def guards_of(found: Iterable[tuple[ResourceId, Guard]], asked: Container[ResourceId] = ()) -> dict[str, LunGuard]:
@@ -140,24 +145,34 @@ def write(state: NodeState, names: Iterable[str]) -> str:
         "more": more,
         **({"same": same} if same else {}),
         **({"removed": True} if state.removed else {}),
+        **({"shutdown": state.shutdown_s} if state.shutdown_s else {}),
     }
     for most in (_MOST_SUBJECT, 0):
         body["findings"] = {x.code: [x.severity, x.number, int(x.accepted), x.subject[:most]] for x in state.findings}
-        text = json.dumps(body, separators=(",", ":"), sort_keys=True)
-        if _is_small(text):
+        if _is_small(_dump(body)):
             break
-    return text
+    return _dump({**body, "standby": state.obstacles} if state.obstacles else body)
+
+
+def _dump(body: Mapping[str, object]) -> str:
+    return json.dumps(body, separators=(",", ":"), sort_keys=True)
 
 
 def shortened(text: str, names: Collection[str]) -> str:
-    """Make a written state small, by calling its LUNs mixed instead of listing their parts. "" if it stays large."""
-    if not _is_small(text) and (state := read(text, names)):
-        guards = {
-            lun: _without_parts(each.whole, (guard for _, guard in each.parts)) if each.parts else each
-            for lun, each in state.guards.items()
-        }
-        text = write(replace(state, guards=guards), names)
-    return text if _is_small(text) else ""
+    """Make a written state small. "" if it stays large.
+
+    It loses its obstacles as far as they need room, and only then calls its LUNs mixed instead of listing their parts.
+    """
+    if _is_small(text) or not (state := read(text, names)):
+        return text if _is_small(text) else ""
+    mixed = {
+        lun: _without_parts(each.whole, (guard for _, guard in each.parts)) if each.parts else each
+        for lun, each in state.guards.items()
+    }
+    bare = tuple(Obstacle(each.resource, each.holder, each.cause) for each in state.obstacles)
+    fewer = [state.obstacles, *(bare[:most] for most in range(len(bare), -1, -1))]
+    written = (write(replace(state, guards=x, obstacles=y), names) for x in (state.guards, mixed) for y in fewer)
+    return next(filter(_is_small, written), "")
 
 
 def _is_small(text: str) -> bool:
@@ -175,7 +190,9 @@ def read(text: str, names: Iterable[str]) -> NodeState | None:
         )
         guards = _guards(body["luns"], body["more"] | body.get("same", {}), sorted(names))
         removed = body.get("removed") is True
-        return NodeState(str(body["boot"]), Gate(body["gate"]), str(body["mode"]), ttl_s, guards, findings, removed)
+        obstacles = tuple(Obstacle(*map(str, each[: len(Obstacle._fields)])) for each in body.get("standby", ()))
+        boot_id, gate, mode = str(body["boot"]), Gate(body["gate"]), str(body["mode"])
+        return NodeState(boot_id, gate, mode, ttl_s, guards, findings, removed, obstacles, int(body.get("shutdown", 0)))
     except (ValueError, TypeError, LookupError, AttributeError, OverflowError, RecursionError):
         return None
 
@@ -193,7 +210,7 @@ def _load(text: str) -> Any:
     if len(text) <= _MOST_CHARS:
         body = json.loads(text)
         steps = "".join([*body["more"], *body.get("same", ())]).count("/")
-        if max(steps, len(body.get("findings", ()))) <= _MOST_READ:
+        if max(steps, len(body.get("findings", ())), len(body.get("standby", ()))) <= _MOST_READ:
             return body
     raise ValueError("the state is too large")
 

@@ -67,6 +67,9 @@ def run(options: Namespace, output: Output) -> int:
         time.sleep(POLL_S)
     said = list(dict.fromkeys(why.values()))
     reserved, unknown = _give_up_reservations(options.socket)
+    if not left and not trouble and _is_shutting_down():
+        with contextlib.suppress(EnforcerError):  # then the other nodes only warn of a silent node
+            client.ask("shutdown-notice")
     if options.json:
         told = {"left": left, "trouble": trouble, "why": said, "reservations_left": None if unknown else reserved}
         output.json({"schema": 1, "ok": not left and not trouble, **told})

@@ -27,14 +27,16 @@ from enforcer.cluster.kubernetes.objects import texts
 from enforcer.cluster.kubernetes.records import NodeDisk
 from enforcer.model import disk_facts, node_state
 from enforcer.model.node_state import Gate, Guard, NodeState
+from enforcer.model.resource import ResourceId
 
 UNKNOWN = "unknown"  # it has no state
 SILENT = "silent"  # it has no session, or its state is of an earlier boot
 DEPARTED = "departed"  # it is silent, and its Node was deleted
 DETACHED = "detached"
+_NOT_READY = "not-ready"  # beside its guard: it could not take the LUN over, so its holder must hear of one such node
 _NO_DISK = "none"  # the name is a former one
 _OPEN = "open"  # it lists parts, and enforces on none
-_UNGUARDED = (UNKNOWN, DETACHED, _NO_DISK, Guard.OFF, Guard.AUDIT)
+_UNGUARDED = (UNKNOWN, DETACHED, _NOT_READY, _NO_DISK, Guard.OFF, Guard.AUDIT)
 
 Stance = tuple[str, str]  # a LUN, and a stance on it
 
@@ -114,7 +116,9 @@ def fields(me: Sharer, knows: Collection[Stance], misses: Collection[str]) -> Js
 def _stances(state: NodeState | None, luns: Collection[str], policy: str) -> frozenset[Stance]:
     if state is None:
         return frozenset((lun, UNKNOWN) for lun in luns)
-    return frozenset((lun, _stance(state.gate, state.guards, lun, policy)) for lun in luns)
+    not_ready = {ResourceId.parse(each.resource).lun for each in state.obstacles}.intersection(luns)
+    guards = ((lun, _stance(state.gate, state.guards, lun, policy)) for lun in luns)
+    return frozenset((*guards, *((lun, _NOT_READY) for lun in not_ready)))
 
 
 def _stance(gate: Gate, guards: Mapping[str, node_state.LunGuard], lun: str, policy: str) -> str:

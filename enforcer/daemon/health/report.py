@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import groupby
@@ -18,17 +19,19 @@ from enforcer.audit.loose import mapping, text
 from enforcer.daemon.control import Answer
 from enforcer.daemon.health._silences import Silences
 from enforcer.daemon.health.coverage import Coverage, Covered
-from enforcer.health import _stranded, own, peers
+from enforcer.health import _stranded, own, peers, standby
 from enforcer.model import disk_facts, node_state
 from enforcer.model.clock import boot_ns
 from enforcer.model.findings import CODES, Finding, finding, ranked, some
 from enforcer.model.lease import Holder, NodeRecord
 from enforcer.model.node_state import Gate, NodeState, Summary
+from enforcer.model.obstacles import Obstacle
 from enforcer.model.resource import ResourceId
 from enforcer.workflow.current_policy import CurrentPolicy
 
 log = logging.getLogger(__name__)
 _LOOK_NS = 8_000_000_000  # between two looks at this node's own status, unless somebody asks
+_Standbys = Sequence[tuple[str, Sequence[Obstacle]]]
 
 
 class Report:
@@ -66,6 +69,10 @@ class Report:
         self._mine: Sequence[NodeRecord] = ()
         self._listed: tuple[Sequence[NodeRecord], frozenset[ResourceId]] = ((), frozenset())
         self._compared: tuple[object, list[Finding]] = (None, [])
+        self._standbys: _Standbys = ()  # of that comparison: those to this node's disks
+        self._is_timed = False  # that comparison changes with the time
+        self._shutdown_s = 0
+        self._heard = asyncio.Event()
 
     async def state(self, names: disk_facts.Published) -> str:
         """Return the state to publish beside these names, or "". A fault here must not stop the round."""
@@ -93,11 +100,21 @@ class Report:
         self._mine = mine
         self._others = others
         self.silences.hear(others)
+        self._heard.set()
+
+    async def tell_shutdown(self, hurry: Callable[[], None]) -> None:
+        """Publish that this node shuts down, and return when the store has that. ``hurry()`` begins a round."""
+        self._shutdown_s, self._next_ns = int(time.time()), 1
+        hurry()
+        while not any(each.state and each.state.shutdown_s for each in peers.peers_of(self._mine)):
+            self._heard.clear()
+            await self._heard.wait()
 
     async def findings(self, status: Mapping[str, object]) -> list[Finding]:
         """Return all findings of this node, the most urgent first."""
         covered = await self._cover()
         found = [*self._own(status, covered), *await self._about_others(covered)]
+        found += [*standby.of_holder(self._standbys, status, found)]
         return ranked(_stranded.with_holders(found, status), self._accept())
 
     async def me(self) -> peers.Peer:
@@ -132,6 +149,8 @@ class Report:
             text(status, "mode"),
             float(ttl_s) if isinstance(ttl_s, int | float) else None,
             findings=_summaries(ranked((each for each in found if CODES[each.code].published), self._accept())),
+            obstacles=standby.to_publish(status, self._accept()),
+            shutdown_s=self._shutdown_s,
         )
         self._covered = covered
         self._next_ns = boot_ns() + _LOOK_NS
@@ -150,10 +169,9 @@ class Report:
             return []
         me = self._as_peer(covered)
         made_of = (others, covered, self._state.gate, me.system)
-        if made_of == self._compared[0]:
-            found = self._compared[1]
-        else:
-            found = await asyncio.to_thread(self._compare, me, others)
+        found = self._compared[1]
+        if made_of != self._compared[0] or self._is_timed:
+            found, self._standbys, self._is_timed = await asyncio.to_thread(self._compare, me, others)
             self._compared = made_of, found
         told = [record for record in self._mine if record.live and record.policy_digest]
         if any(each.state is None for each in peers.peers_of(told)):
@@ -164,9 +182,11 @@ class Report:
             return [finding("alone", self._cluster, said)]
         return found
 
-    def _compare(self, me: peers.Peer, records: Sequence[NodeRecord]) -> list[Finding]:
+    def _compare(self, me: peers.Peer, records: Sequence[NodeRecord]) -> tuple[list[Finding], _Standbys, bool]:
         others = peers.peers_of(records)
-        return [*peers.around(me, others), *peers.without_agent(others, self._agents)]
+        standbys = [(x.node, mine) for x in others if (mine := [y for y in x.obstacles if y.holder == me.node])]
+        found = [*peers.around(me, others), *peers.without_agent(others, self._agents)]
+        return found, standbys, any(each.has_just_shut_down for each in others)
 
 
 def _summaries(found: Iterable[Finding]) -> tuple[Summary, ...]:

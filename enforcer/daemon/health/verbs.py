@@ -13,7 +13,7 @@ from enforcer.audit.loose import mapping
 from enforcer.cluster.store import LeaseStore, TellsAbsences, look
 from enforcer.daemon.control import Answer, Verb
 from enforcer.daemon.health.report import Report
-from enforcer.health import _stranded, peers
+from enforcer.health import _stranded, peers, standby
 from enforcer.model.errors import EnforcerError
 from enforcer.model.findings import BETWEEN_NODES, CODES, Finding, finding, rank, ranked, worst
 from enforcer.model.lease import HeldLease, Liveness, NodeRecord
@@ -25,6 +25,7 @@ _Places = Callable[[Sequence[HeldLease]], Awaitable[Sequence[HeldLease]]]
 _FENCES_S = 1.0
 _WITH_DISKS = 50
 _MOST_LEASES = 1000
+_OF_THE_LOOK = (*BETWEEN_NODES, "stranded", "standby-not-ready")  # a new look at all nodes has these too
 # Not peer-unguarded: the peer may have reloaded at the same moment, and not have published yet.
 _OF_BOOT = ("boot-fails", "boot-starts-stack", "boot-unmounted")
 _WITHOUT_RULE = ("resource-disk-unguarded", "lun-without-rule", "group-disk-unguarded")
@@ -88,7 +89,7 @@ class HealthVerbs:
             found, leases = await now.nodes(), await now.leases()
             leases = await self._places(leases) if self._places else leases
             records = await self._store.as_peers(found) if isinstance(self._store, TellsAbsences) else found
-            mine = [each for each in mine if each.code not in (*BETWEEN_NODES, "stranded")]  # the new look has these
+            mine = [each for each in mine if each.code not in _OF_THE_LOOK]
         except EnforcerError as error:
             trouble = str(error)
         silences = self._report.silences
@@ -169,6 +170,9 @@ def _published(peer: peers.Peer) -> Iterator[Finding]:
     elif peer.is_detached:
         yield finding("gate-off", "", "its gate is detached", peers.to_return(replace(peer, live=True)))
     for each in peer.state.findings if peer.state is not None and peer.live else ():
+        if each.code == "cannot-take-over" and peer.obstacles:
+            yield from standby.of_peer(peer.node, peer.obstacles)
+            continue
         clause = CODES[each.code].clause if each.code in CODES else "it has a finding of a later version"
         subjects = each.subject + (f" and {each.number - 1} more" if each.subject and each.number > 1 else "")
         said = f"{clause}: {subjects}" if subjects else clause

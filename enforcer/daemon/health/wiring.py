@@ -3,7 +3,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from enforcer._next_boot.check import Site
@@ -22,6 +24,7 @@ from enforcer.settings import Store, StoreKind, membership
 from enforcer.workflow.ticks import tick
 
 _ENDPOINTS_S = 27.0
+_SHUTDOWN_S = 2.0  # the shutdown waits for this
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -79,7 +82,14 @@ def wire(
     places: _Places | None = None,
 ) -> Feature:
     verbs = HealthVerbs(report, base.store, accept, status, reload, blockers, places)
+
+    async def shutdown(_request: Mapping[str, object]) -> Answer:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_SHUTDOWN_S):
+                await report.tell_shutdown(base.store_state.hurry)
+        return {}
+
     return Feature(
         reading={"status": verbs.status, "cluster-status": verbs.cluster},
-        acting={"policy-reload": verbs.reload},
+        acting={"policy-reload": verbs.reload, "shutdown-notice": shutdown},
     )

@@ -1,0 +1,160 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Puts the use of another node before the stages that would judge it here. None of those asks the store or a disk."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from enforcer.kernel.abi import AskFlag, Op
+from enforcer.model.intent import Caller, Effect, Verdict
+from enforcer.model.lease import Lease
+from enforcer.model.mounted import GuardedMount
+from enforcer.model.obstacles import Cause, Obstacle
+from enforcer.model.resource import Device, UseKind
+from enforcer.policy.match import ON_A_DEVICE, any_mask
+from enforcer.policy.rule import ANYBODY, Match
+from enforcer.policy.rules import Policy, RuleMode, RuleVerdict
+from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.requests.callers import SYSCALLS
+from enforcer.workflow.requests.policy_stage import PolicyStage
+from enforcer.workflow.requests.request import Entry, Request, Stage
+
+_OPS = {UseKind.MOUNT: Op.SB_MOUNT, UseKind.DM_LOAD: Op.FILE_IOCTL}
+_SWAPON = next(number for number, name in SYSCALLS.items() if name == "swapon")
+
+
+class _Use(NamedTuple):
+    """What a holder does with a disk. ``is_guess``: it has not said, so no type and no mount point counts."""
+
+    kind: UseKind
+    fstype: str = ""
+    target: str = ""
+    is_guess: bool = False
+
+
+class DryRun:
+    """``outdated``: the stage for outdated stacks. ``mounts_of(lease)``: what its holder has mounted there."""
+
+    def __init__(
+        self,
+        node: str,
+        devices: Devices,
+        policy: CurrentPolicy,
+        outdated: Stage,
+        mounts_of: Callable[[Lease], Awaitable[Sequence[GuardedMount]]],
+    ) -> None:
+        self._node, self._devices, self._policy = node, devices, policy
+        self._outdated, self._mounts_of = outdated, mounts_of
+        self._policy_of_stages = policy.now
+        self._stages: dict[bool, PolicyStage] = {}  # by whether the use is a guess
+
+    async def obstacle(self, lease: Lease, ways: Sequence[Device]) -> Obstacle | None:
+        """Judge the holder's use of a resource on each way to it. One way that works is enough."""
+        found = [await self._on(device, lease) for device in ways]
+        return Obstacle.to(lease, *found[0]) if found[0] and all(found) else None
+
+    async def _on(self, device: Device, lease: Lease) -> tuple[Cause, str, str] | None:
+        if self._devices.facts(device, "").may_prove_private or device.late:
+            return None  # a caller would wait for that
+        use = _use_of(lease, device)
+        refusal = await self._refusal(device, use)
+        # An older use may be raw, and hosts of guests often refuse only mounts.
+        if refusal and (not use.is_guess or await self._refusal(device, use._replace(kind=UseKind.WRITE_OPEN))):
+            return refusal
+        # A lease tells only of its first use, which may have been the fsck before a mount.
+        may_be_mounted = lease.resource in device.resources and (use.is_guess or use.kind is not UseKind.MOUNT)
+        if may_be_mounted and await self._refusal(device, _Use(UseKind.MOUNT)):
+            for mount in await self._mounts_of(lease):
+                target = next(iter(mount.targets), "")
+                if refusal := await self._refusal(device, _Use(UseKind.MOUNT, mount.fstype, target)):
+                    return refusal
+        return None
+
+    async def _refusal(self, device: Device, use: _Use) -> tuple[Cause, str, str] | None:
+        request, node = _request(device, use), self._node
+        if verdict := await self._policy_stage(is_guess=use.is_guess).decide(request):
+            is_refused = verdict.effect is Effect.REFUSE
+            return (Cause.POLICY, f"on {node}, {verdict.reason}", self._remedy(verdict)) if is_refused else None
+        if request.decision.mode is RuleMode.AUDIT:
+            return None
+        if verdict := await self._outdated(request):
+            return Cause.OUTDATED, f"a stack on it is outdated on {node}", f"on {node}, {verdict.remedy}"
+        objection = self._devices.others.objection(device)
+        return objection and (Cause.POLICY, *objection)
+
+    def _remedy(self, refusal: Verdict) -> str:
+        rule = self._policy.now.rule(refusal.rule)
+        reload = f"on {self._node}, then there: enforcer policy reload"
+        if rule is not None and refusal.forbidden:
+            return f"change rule {rule.id} in {rule.file}:{rule.line} {reload}"
+        if refusal.remedy or refusal.default not in ("implicit", "multi_attached"):
+            return f"on {self._node}: {refusal.remedy or 'enforcer doctor'}"
+        return f"add a rule for it {reload}"
+
+    def _policy_stage(self, *, is_guess: bool) -> PolicyStage:
+        policy = self._policy.now
+        if policy is not self._policy_of_stages:
+            self._policy_of_stages, self._stages = policy, {}
+        if is_guess not in self._stages:
+            lenient = _at_best(policy, _any_mount if is_guess else _any_caller)
+            self._stages[is_guess] = PolicyStage(CurrentPolicy(lenient), self._devices)
+        return self._stages[is_guess]
+
+
+def _any_caller(match: Match) -> Match:
+    return replace(match, subject=ANYBODY)
+
+
+def _any_mount(match: Match) -> Match:
+    """A rule that names only types without a device, such as NFS, must not come to mean every disk."""
+    is_for_disks = match.needs_device or not match.fstype or any_mask(match.fstype, ON_A_DEVICE)
+    return replace(match, subject=ANYBODY, fstype=(), target=()) if is_for_disks else match
+
+
+def _at_best(policy: Policy, widen: Callable[[Match], Match]) -> Policy:
+    """Ignore some conditions of the rules in favour of the use: a rule that needs them to refuse it is left out."""
+    widened = ((rule, widen(rule.match)) for rule in policy.rules)
+    rules = tuple(
+        rule if match == rule.match else replace(rule, match=match)
+        for rule, match in widened
+        if match == rule.match or rule.verdict is not RuleVerdict.REFUSE
+    )
+    return policy if rules == policy.rules else replace(policy, rules=rules)
+
+
+def _use_of(lease: Lease, device: Device) -> _Use:
+    if lease.resource not in device.resources:
+        return _Use(UseKind.DM_LOAD)  # the volume is not active here
+    with contextlib.suppress(ValueError):
+        return _Use(UseKind(lease.facts.get("kind", "")), lease.facts.get("fstype", ""), lease.facts.get("target", ""))
+    return _Use(UseKind.MOUNT, is_guess=True)
+
+
+def _request(device: Device, use: _Use) -> Request:
+    """Make the request of a caller that does not exist."""
+    entry = Entry(
+        op=_OPS.get(use.kind, Op.FILE_OPEN),
+        number=0,
+        tid=0,
+        tgid=0,
+        uid=0,
+        start_ns=0,
+        asked_ns=0,
+        dev=device.dev,
+        arg=0,
+        cmd=0,
+        syscall_nr=_SWAPON if use.kind is UseKind.SWAP else 0,
+        mount_ns=0,
+        flags=AskFlag(0),
+        comm=b"",
+        fstype=use.fstype.encode(errors="replace"),
+        source=b"",
+        target=use.target.encode(errors="replace"),
+    )
+    request = Request(entry, 0, 0, Caller(0, 0, 0, ""), None)
+    request.found = replace(request.found, device=device, problem=device.problem)
+    return request

@@ -1,0 +1,39 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Tells what the holder of a lease has mounted on it, as far as the store has a board of mounts."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+from enforcer.cluster.mount_board import MountBoard
+from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import Lease
+from enforcer.model.mounted import GuardedMount
+
+_BOARD_S = 5.0
+
+
+class HolderMounts:
+    """Reads the board at the first question after :meth:`forget`. A failed read leaves what was known."""
+
+    def __init__(self, board: MountBoard | None) -> None:
+        self._board = board
+        self._is_read = False
+        self._mounts: dict[tuple[str, str], list[GuardedMount]] = {}  # by boot and resource
+
+    def forget(self) -> None:
+        self._is_read = False
+
+    async def on(self, lease: Lease) -> list[GuardedMount]:
+        if self._board is not None and not self._is_read:
+            self._is_read = True
+            with contextlib.suppress(EnforcerError, TimeoutError):
+                async with asyncio.timeout(_BOARD_S):
+                    nodes = await self._board.read()
+                self._mounts = {}
+                for node in nodes.values():
+                    for mount in node.mounts:
+                        for resource in mount.resources:
+                            self._mounts.setdefault((node.boot_id, resource), []).append(mount)
+        return self._mounts.get((lease.holder.boot_id, str(lease.resource)), [])

@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Decides when each stack of another node is checked, and keeps the obstacles that last.
+
+A stack is checked when it has been held for a round, after a change here, and every ten minutes. An obstacle counts
+when a second check finds it too, so that a short use or a passing fault makes no node write to the store.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from enforcer.daemon.standby.disks import StackDisks, ways_to
+from enforcer.daemon.standby.dry_run import DryRun
+from enforcer.daemon.standby.holder_mounts import HolderMounts
+from enforcer.daemon.standby.stacks import HeldStack, held_by_others
+from enforcer.daemon.standby.takeovers import Takeovers
+from enforcer.model.clock import boot_ns
+from enforcer.model.deadlines import SECOND_NS
+from enforcer.model.lease import HeldLease
+from enforcer.model.obstacles import Obstacle
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.portions import in_portions
+
+log = logging.getLogger(__name__)
+_EVERY_NS = 600 * SECOND_NS
+_FOUND_NS = 30 * SECOND_NS  # until an obstacle is checked again: no event tells that a path is back
+_SOON_NS = 3 * SECOND_NS  # the next round, unless that was hurried
+
+
+class Readiness:
+    """``made_of()``: all of this node that a check goes by; it must be cheap to compare."""
+
+    def __init__(
+        self,
+        node: str,
+        devices: Devices,
+        made_of: Callable[[], object],
+        disks: StackDisks,
+        dry_run: DryRun,
+        takeovers: Takeovers,
+        mounts: HolderMounts,
+    ) -> None:
+        self._node, self._devices, self._made_of = node, devices, made_of
+        self._disks, self._dry_run, self._takeovers, self._mounts = disks, dry_run, takeovers, mounts
+        self._leases: tuple[HeldLease, ...] = ()
+        self._checked_with: object = None
+        self._wake = asyncio.Event()
+        self._next_ns = 0
+        self._due_ns: dict[HeldStack, int] = {}
+        self._suspected = set[HeldStack]()  # the last check has found an obstacle
+        self._found: dict[HeldStack, Obstacle] = {}
+
+    async def hear(self, leases: tuple[HeldLease, ...]) -> None:
+        """Take note of a round. An idle one costs only these comparisons."""
+        is_due = self._due_ns and (boot_ns() >= self._next_ns or self._made_of() != self._checked_with)
+        if is_due or leases != self._leases:
+            self._leases = leases
+            self._wake.set()
+
+    def status(self) -> dict[str, object]:
+        found = sorted(self._found.values())
+        return {"obstacles": [each._asdict() for each in found]} if found else {}
+
+    async def run(self) -> None:
+        """Check beside the rounds, because a disk may be slow to answer."""
+        while True:
+            await self._wake.wait()
+            self._wake.clear()
+            try:
+                await self._check_due()
+            except Exception:
+                log.exception("cannot check whether this node could take over the disks of others")
+                self._next_ns = boot_ns() + _EVERY_NS
+
+    async def _check_due(self) -> None:
+        stacks = await asyncio.to_thread(held_by_others, self._leases, self._node)
+        now_ns, made_of = boot_ns(), self._made_of()
+        latest_ns = now_ns + (_EVERY_NS if made_of == self._checked_with else 0)
+        self._checked_with = made_of
+        self._due_ns = {x: min(self._due_ns[x], latest_ns) if x in self._due_ns else now_ns + _SOON_NS for x in stacks}
+        self._suspected.intersection_update(stacks)
+        self._found = {stack: self._found[stack] for stack in stacks if stack in self._found}
+        self._takeovers.forget()
+        self._mounts.forget()
+        async for stack in in_portions(x for x in stacks if self._due_ns[x] <= now_ns):
+            self._note(stack, await self._check(stack))
+        self._next_ns = min(self._due_ns.values(), default=0)
+
+    def _note(self, stack: HeldStack, obstacle: Obstacle | None) -> None:
+        if obstacle is None:
+            self._suspected.discard(stack)
+            self._found.pop(stack, None)
+            self._due_ns[stack] = (boot_ns() // _EVERY_NS + 1) * _EVERY_NS  # all at once, for one question to a LUN
+        elif stack in self._suspected:
+            self._found[stack] = obstacle
+            self._due_ns[stack] = (boot_ns() // _FOUND_NS + 1) * _FOUND_NS
+        else:
+            self._suspected.add(stack)
+            self._due_ns[stack] = boot_ns() + _SOON_NS
+
+    async def _check(self, stack: HeldStack) -> Obstacle | None:
+        """Find the first obstacle, in the order in which a failover would meet them."""
+        seen = [(lease, ways) for lease in stack.leases if (ways := ways_to(self._devices, lease))]
+        if not seen:
+            return None
+        if obstacle := await self._disks.obstacle(stack, seen):
+            return obstacle
+        for lease, ways in seen:
+            if obstacle := await self._dry_run.obstacle(lease, ways) or await self._takeovers.obstacle(lease):
+                return obstacle
+        return None

@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Compares the takeover that a lease promises with those that this node's settings provide for."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from enforcer.model.errors import EnforcerError
+from enforcer.model.findings import finding, ranked
+from enforcer.model.lease import Guarantee, Lease
+from enforcer.model.obstacles import Cause, Obstacle
+from enforcer.model.resource import Mode, ResourceId
+from enforcer.model.roster import boot_of
+from enforcer.settings import Settings
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.reserved_luns import ReservedLuns
+from enforcer.workflow.reservations._hidden_paths import HIDDEN_PATHS
+from enforcer.workflow.reservations._named import is_named
+from enforcer.workflow.reservations.lease_reservations import Reservations
+from enforcer.workflow.reservations.lun_ports import LunPorts
+from enforcer.workflow.reservations.membership import Membership
+
+_RESTART = "enforcer drain && systemctl restart enforcer-keeper enforcerd"
+
+
+class Takeovers:
+    """It asks the storage only for its reservation and its abilities. ``accept()``: that key of the settings."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        accept: Callable[[], Sequence[str]],
+        devices: Devices,
+        disks: DiskAccess,
+        reserved: ReservedLuns,
+        reservations: Reservations,
+    ) -> None:
+        self._settings, self._accept = settings, accept
+        self._devices, self._disks = devices, disks
+        self._reserved, self._reservations = reserved, reservations
+        self._node = reservations.me.node
+        self._unfit: dict[tuple[str, bool], str] = {}  # hundreds of volumes lie on one LUN
+
+    def forget(self) -> None:
+        """Ask the storage again from now on."""
+        self._unfit.clear()
+
+    async def obstacle(self, lease: Lease) -> Obstacle | None:
+        """Tell why the disk would stay leased after its holder's death, although a setting should free it."""
+        if lease.mode is not Mode.EX or not self._is_enforced(lease.resource):
+            return None
+        found = await self._of_reserved(lease) if lease.guarantee is Guarantee.RESERVATION else self._of_other(lease)
+        return found and Obstacle.to(lease, *found)
+
+    def _is_enforced(self, resource: ResourceId) -> bool:
+        devices = self._devices
+        guards = (devices.known[x.dev].guarding for whole in resource.wholes() for x in devices.exactly(whole))
+        return any(each.guarded for each in guards) and not devices.watched(resource.lun)
+
+    def _is_named(self, lease: Lease) -> bool:
+        return self._reservations.wanted and is_named(self._devices, self._reserved, lease.resource.lun)
+
+    async def _of_reserved(self, lease: Lease) -> tuple[Cause, str, str] | None:
+        node, holder = self._node, lease.holder.node
+        if not self._is_named(lease):
+            why = f"{holder} has reserved it, but reservation in [lost] on {node} does not name it"
+            return Cause.EVICTION, why, f"add it there, then on {node}: {_RESTART}"
+        key = lease.resource.lun, bool(lease.resource.path)
+        if key not in self._unfit:
+            self._unfit[key] = await self._against_eviction(*key)
+        why = self._unfit[key]
+        remedy = f"correct that on {node}; to check it there: enforcer doctor"
+        return (Cause.EVICTION, f"{node} could not evict {holder}: {why}", remedy) if why else None
+
+    async def _against_eviction(self, lun: str, shared: bool) -> str:
+        """The membership is one of its own, so that nothing here changes what a request finds."""
+        reservations, ports = self._reservations, LunPorts(lun, self._devices, self._disks)
+        member = Membership(ports, reservations.rosters, boot_of(reservations.me), self._reserved, lambda: False)
+        try:
+            why = await reservations.fitness.against(
+                member, ports.kind(shared=shared), volatile=self._reserved.volatile
+            )
+        except EnforcerError as error:
+            return str(error)
+        return why or HIDDEN_PATHS * member.hidden_paths.found
+
+    def _of_other(self, lease: Lease) -> tuple[Cause, str, str] | None:
+        node, holder = self._node, lease.holder.node
+        lost, agents = self._settings.lost, self._settings.fencing.nodes
+        if lease.guarantee is not Guarantee.NONE:
+            return None
+        again = f"then on {holder}, when it suits you: {_RESTART}, and use it again"
+        if self._is_named(lease):
+            why = f"reservation in [lost] on {node} names it, but {holder} has not reserved it"
+            return Cause.RESERVATION, why, f"add it to reservation in [lost] on {holder} too, {again}"
+        if lost.cut_s or lost.watchdog:
+            why = f"[lost] on {node} has self-fencing, but the lease of {holder} promises none"
+            remedy = f"give {holder} a cut that works for this disk, or a watchdog, in [lost], {again}"
+            return Cause.SELF_FENCING, why, remedy
+        if (
+            agents
+            and holder not in agents
+            and not ranked([finding("peer-without-agent", holder)], self._accept())[0].accepted
+        ):
+            remedy = f"add a table for {holder} below [fencing] on {node}, then there: systemctl restart enforcerd"
+            return Cause.AGENT, f"{node} has no fence agent for {holder}", remedy
+        return None
