@@ -10,7 +10,7 @@ _OF_REFUSED = (
     *("stuck", "no-takeover", "bad-remedy", "no-promise", "no-session", "evicted", "false-veto"),
     *("late-answer", "void-permit", "own-disk", "no-end", "left-res", "left-key", "left-roster", "left-conflict"),
 )
-_OF_WARNING = ("warning", "unreported", "false-protected", "unnamed", "false-finding", "left-mount")
+_OF_WARNING = ("warning", "unreported", "false-protected", "unnamed", "unannounced", "false-finding", "left-mount")
 _BY_JUDGE = dict.fromkeys(_OF_REFUSED, REFUSED) | dict.fromkeys(_OF_WARNING, WARNING)
 
 

@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable
 from typing import NamedTuple
 
-from tools.simulation import _acts, _wirings, messages
+from tools.simulation import _acts, _wirings, messages, standby
 from tools.simulation._controllers import controller_switch
 from tools.simulation._quiet import QUIET_S, Attempt, fail, nothing_stays, until_joined
 from tools.simulation.block import Device
@@ -122,6 +122,8 @@ def double_use(site: Site, dice: random.Random) -> None:
         _hold(site, "open", 0).end()
         holder.end()
         return
+    if not until(lambda: standby.warns_of_standby(site), 2 * standby.NEWS_S, every_s=QUIET_S):
+        fail("unannounced", "node-1 has an outdated stack on a disk of node-0, and no finding there says so")
     holder.end()
     _await_adoption(site)
     _maybe_restart(site, dice, 1)
@@ -273,4 +275,5 @@ EPISODES = {
     "controller-switch": Episode(controller_switch, ("multipath", "multipath", "disks", "partitions", "volumes")),
     "separate-gateways": Episode(_wirings.separate_gateways, takeovers=("reserve",)),
     "hidden-paths": Episode(_wirings.hidden_paths, takeovers=("reserve",)),
+    "unready-standby": Episode(standby.unready_standby),
 }
