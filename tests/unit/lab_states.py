@@ -8,8 +8,8 @@ from enforcer.model.disk_facts import Published
 from enforcer.model.node_state import Gate, Guard, LunGuard, NodeState
 
 
-def entries(boot_id: str, gate: Gate = Gate.ON, **guards: Guard | LunGuard) -> frozenset[str]:
+def entries(boot_id: str, gate: Gate = Gate.ON, obstacles=(), **guards: Guard | LunGuard) -> frozenset[str]:
     """Make them for a node that guards these LUNs so."""
     by_lun = {lun: each if isinstance(each, LunGuard) else LunGuard(each) for lun, each in guards.items()}
-    state = node_state.write(NodeState(boot_id, gate, guards=by_lun), guards)
+    state = node_state.write(NodeState(boot_id, gate, guards=by_lun, obstacles=obstacles), guards)
     return Published(frozenset(guards), version="0.4.0", state=state).entries()

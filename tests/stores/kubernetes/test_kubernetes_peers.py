@@ -19,6 +19,7 @@ from enforcer.cluster.kubernetes.own_record import SEES
 from enforcer.health import peers
 from enforcer.model.clock import boot_ns
 from enforcer.model.node_state import Gate, Guard, LunGuard
+from enforcer.model.obstacles import Cause, Obstacle
 
 ENFORCE = Guard.ENFORCE
 AUDIT = Guard.AUDIT
@@ -102,6 +103,24 @@ def test_in_one_sweep_each_node_finds_a_node_that_does_not_enforce_and_then_the_
         await tell(first, Gate.OFF, a=ENFORCE)  # as enforcerd --detach, after which it does no more
         await site.sweeps()
         assert await site.findings() == [{("peer-unguarded", names[0])}] * 4
+
+    play(site, scenario)
+
+
+def test_in_one_sweep_each_node_hears_of_a_node_that_could_not_take_over(site):
+    async def heard(node):
+        return {x.node for x in peers.peers_of(await (await node.store.nearby()).nodes()) if x.obstacles}
+
+    async def scenario(_):
+        holder, _, standby, *_ = nodes = await site.boot(5, a=ENFORCE)
+        obstacle = Obstacle("a/p1", holder.holder.node, Cause.POLICY)
+        await standby.store.publish(entries(standby.holder.boot_id, obstacles=(obstacle,), a=ENFORCE), "p")
+        await site.sweeps()
+        assert [await heard(node) for node in nodes] == [{standby.holder.node}] * 5
+        assert await site.findings() == [set()] * 5
+        await tell(standby, a=ENFORCE)
+        await site.sweeps()
+        assert [await heard(node) for node in nodes] == [set()] * 5
 
     play(site, scenario)
 

@@ -44,6 +44,14 @@ def test_what_is_left_is_named(
     assert json.loads(capsys.readouterr().out)["ok"] is False
 
 
+@pytest.mark.parametrize(("stopping", "leases", "tells"), [(True, [], True), (False, [], False), (True, [MINE], False)])
+def test_only_a_shutdown_that_leaves_no_lease_is_announced_as_clean(daemon, monkeypatch, stopping, leases, tells):
+    monkeypatch.setattr(drain, "_is_shutting_down", lambda: stopping)
+    daemon.replies = {"who": {**ME, "leases": leases, "devices": []}}
+    assert go(daemon) == (Exit.FAILURE if leases else 0)
+    assert ("shutdown-notice" in [each["verb"] for each in daemon.requests]) == tells
+
+
 def test_a_store_without_an_answer_is_not_nothing(daemon: Daemon, capsys: pytest.CaptureFixture[str]) -> None:
     daemon.replies = {"who": {**ME, "leases": [], "devices": [], "trouble": "it has no quorum"}}
     assert go(daemon) == Exit.FAILURE and "it has no quorum" in capsys.readouterr().err
