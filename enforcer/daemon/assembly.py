@@ -142,7 +142,8 @@ async def put_together(
     claimant = await claims_wiring.recall(base, devices, signs)
     await devices.classifier.resume_writing()
     outdated = outdated_wiring.wire(base, kernel.tables, devices, outdated_stacks)
-    view = make_view(base.settings, devices.resolve, base.recorder.notice, base.disks, cib.hear)
+    named_here = base.own_manager_name.hear
+    view = make_view(base.settings, devices.resolve, base.recorder.notice, base.disks, cib.hear, named_here)
     outside.push_async_callback(view.close)
     files = Files(base.settings, lambda: configuration.taken, audit_only=start.audit_only)
     disk_leases = DiskLeases()
