@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
+from enforcer.daemon.reserving.entries import Entries
 from enforcer.daemon.reserving.evict_verbs import EvictVerbs
 from enforcer.daemon.reserving.left_verb import LeftVerb
 from enforcer.daemon.reserving.trial_verb import TrialVerb
@@ -28,6 +29,7 @@ async def wired(base: Base, core: Core) -> AsyncIterator[Feature]:
                 "evict-status": evictions.status,
             },
             status=(left.status,),
+            findings=(Entries(base.reserved.masks, core.devices, base.policy, base.start.root).findings,),
         )
     finally:
         await trials.close()
