@@ -4,9 +4,10 @@
 from __future__ import annotations
 
 from enforcer.cli import headline
-from enforcer.health import own, peers
+from enforcer.health import own, peers, standby
 from enforcer.model.findings import Finding, finding
 from enforcer.model.node_state import Guard, LunGuard, NodeState
+from enforcer.model.obstacles import Cause, Obstacle
 
 LUN = "wwn-0x5000c50015ea71ac"
 WELL = {
@@ -17,6 +18,7 @@ WELL = {
     "keeper": {"alive": True},
 }
 SQLITE = {"kind": "sqlite", "reachable": True}
+OBSTACLE = Obstacle(LUN, "node-1", Cause.POLICY, "on node-2, rule keep-off refuses it", use="/srv/db")
 # Each changes the status of a node that is well.
 FAULTS = (
     {"enforcing": False},
@@ -47,6 +49,7 @@ FAULTS = (
     {"no_takeover": [{"resource": LUN, "next": "cut"}]},
     {"missed_keys": [{"node": "node-2", "luns": [LUN]}]},
     {"unguarded_group_disks": [{"disk": LUN, "group": "data", "rule": "db"}]},
+    {"obstacles": [OBSTACLE._asdict()]},
     {"kernel": {"unlocked_s": 280, "pinned": False}},
 )
 # Only a running daemon words these.
@@ -67,6 +70,7 @@ WORDED = (
     ),
     ("alone", "this node guards disks, but it is alone in the cluster prod"),
     ("peers-unknown", "the store has no room for the state of this node, so its peers are not known for sure"),
+    ("peer-shut-down", "node-2 has shut down cleanly, less than 15 minutes ago"),
     ("peer-moved", f"node-2 has moved to another lease store, and may use {LUN} there"),
     ("no-cluster", 'the settings name the cluster "prod" in etcd, but this node joins no cluster'),
     (
@@ -116,6 +120,7 @@ def findings() -> list[Finding]:
         *(each for fault in FAULTS for each in own.of_status(WELL | fault)),
         *peers.around(guards, others),
         *peers.around(records, [guards]),
+        *standby.of_holder([("node-2", [OBSTACLE])], WELL, []),
         *peers.without_agent([records], ["node-1"]),
         *(finding(code, message=message) for code, message in WORDED),
     ]
