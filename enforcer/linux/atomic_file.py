@@ -2,17 +2,19 @@
 """Writes a file in one step: a reader finds the old content or the new one, never a part.
 
 The draft is hidden and has a random name, so writers do not disturb each other. Only a kill or a reset leaves it
-behind, for :func:`sweep`. Each write raises OSError, which names the file and not the draft.
+behind, for :func:`sweep`. Each write raises OSError, which names the file and not the draft. On a full
+filesystem it draws on the reserve of its directory, if that has one (``reserve.py``).
 """
 
 from __future__ import annotations
 
 import contextlib
-import errno
 import os
 import time
 from collections.abc import Iterator
 from pathlib import Path
+
+from enforcer.linux import reserve
 
 OLD_S = 3600  # a younger draft may belong to a writer that still runs
 _DRAFTS = ".*." + "[0-9a-f]" * 16
@@ -27,9 +29,13 @@ def write(
     durable: bool = False,
 ) -> None:
     """Replace ``path``. Without ``mode`` the umask decides. A ``durable`` file survives a power cut."""
-    with _draft(path) as draft:
-        _fill(draft, content, mode, owner, durable=durable)
-        draft.replace(path)
+
+    def replace() -> None:
+        with _draft(path) as draft:
+            _fill(draft, content, mode, owner, durable=durable)
+            draft.replace(path)
+
+    reserve.draw_on(path, replace)
     if durable:
         directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
@@ -47,7 +53,7 @@ def update(path: Path, content: bytes, *, mode: int) -> None:
 
 
 def write_with_spare(path: Path, text: str) -> OSError | None:
-    """Replace a small file also on a full filesystem, from a spare file that holds the room for it.
+    """Replace a small file also when the reserve is used up, from a spare file that holds the room for it.
 
     Only one process may write ``path``. Returns the error that the spare has made up for, if there was one.
     """
@@ -55,7 +61,7 @@ def write_with_spare(path: Path, text: str) -> OSError | None:
     try:
         write(path, text)
     except OSError as error:
-        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+        if error.errno not in reserve.FULL:
             raise
         try:
             with spare.open("r+b") as file:

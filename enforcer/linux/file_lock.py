@@ -11,7 +11,10 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+from enforcer.linux import reserve
+
 _POLL_S = 0.01
+_FLAGS = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
 @contextlib.contextmanager
@@ -20,7 +23,7 @@ def held(path: Path, within_s: float) -> Iterator[None]:
 
     Only its owner may open the file, because a reader could take the lock too.
     """
-    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
+    descriptor = reserve.draw_on(path, lambda: os.open(path, _FLAGS, 0o600))
     try:
         end_s = time.monotonic() + within_s
         while not _take(descriptor):

@@ -42,6 +42,21 @@ def lack_at(directory: Path) -> OSError | None:
     return None
 
 
+def shortage(directory: Path, besides: tuple[int, int] = (0, 0)) -> OSError | None:
+    """Tell what :func:`lack_at` would find, but write nothing. ``besides``: so many files and bytes must fit too."""
+    try:
+        now = os.statvfs(directory)
+    except OSError:
+        return None
+    if now.f_flag & os.ST_RDONLY:
+        return OSError(errno.EROFS, "it is read-only", str(directory))
+    if now.f_files and now.f_ffree < _FILES + besides[0]:  # a total of 0 means that there is no limit
+        return OSError(errno.ENOSPC, "its filesystem is out of inodes", str(directory))
+    if now.f_blocks and now.f_bfree * now.f_frsize < _FILES * _BYTES + besides[1]:
+        return OSError(errno.ENOSPC, "its filesystem is full", str(directory))
+    return None
+
+
 def wait_in_unit(error: BaseException) -> None:
     """Wait for the room that a start has lacked. systemd would start it again and again, each time with a message."""
     lack = lack_in(error)
