@@ -18,6 +18,10 @@ from enforcer.workflow.reservations.lease_reservations import Reservations
 Tell = Callable[[Mapping[ResourceId, Held], Collection[ResourceId]], None]
 
 
+class Unpromised(OSError):
+    """The promise of a live lease could not be written down, so the guard's table must not hear of that lease."""
+
+
 @dataclass
 class Ledger:
     """Whoever changes ``held`` or ``others`` calls :meth:`publish` afterwards."""

@@ -12,6 +12,8 @@ table does not tell, once the daemon is started anew without the store, or the r
 The same file keeps the machine awake (``tools/shipped/systemd/sleep``), from before the grant until after the release.
 It comes too late for a sleep that has begun, so no promise is made during one, and none becomes usable.
 
+If the file cannot be written, it promises too much until it can. That holds up only a lease which the file lacks.
+
 No cut is promised of a disk that cannot be cut, or that the system itself stands on. An NVMe namespace takes all others
 of its controllers with it, so these must be guarded too.
 """
@@ -26,6 +28,7 @@ from pathlib import Path
 
 from enforcer.cluster._offers import GOING_TO_SLEEP, is_withdrawn, offered, sleep_has_begun
 from enforcer.cluster.identity import read_tiers
+from enforcer.linux import room
 from enforcer.lost import nvme
 from enforcer.lost.files import (
     Promise,
@@ -53,6 +56,7 @@ from enforcer.workflow.disks.catalogue import KnownDevices
 from enforcer.workflow.disks.grips import Hold, most_specific
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.leasing.holdings import Held
+from enforcer.workflow.leasing.ledger import Unpromised
 from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.ticks import tick
 
@@ -153,7 +157,7 @@ class Promises:
             if any(self._armed.get(r, self._of_live(r)) not in (None, promised) for r in new):
                 raise ValueError("its use has begun under another promise")
             self._armed.update(dict.fromkeys(new, promised))
-            self.tell(self._held, new)
+            self._update(new)
         except (OSError, ValueError, sysfs.Unreadable) as error:
             self._log_shortfall(", ".join(sorted({r.lun for r in new})), str(error))
             return Guarantee.NONE
@@ -164,8 +168,10 @@ class Promises:
         if all(is_name(r.lun) or r.lun == WISHES for r in resources):
             return True  # a name has its own file, and nothing is written under a wish
         self._asked.update(dict.fromkeys(resources, boot_ns() + _ASKED_NS))
+        if room.shortage(self._run_dir):
+            self._told = None  # write in any case: a lease whose promise cannot be written would be of no use
         try:
-            self.tell(self._held, ())
+            self._update(())
         except (OSError, ValueError) as error:
             self._log_shortfall(", ".join(sorted({r.lun for r in resources})), str(error))
             return False
@@ -191,13 +197,13 @@ class Promises:
         if unused := [resource for resource in self._armed if not self._used(resource)]:
             for resource in unused:
                 del self._armed[resource]
-            self.tell(self._held, unused)
+            self._update(unused)
 
     def _give_up_waiting(self) -> None:
         """Let the machine sleep again after a grant that has not come. Raises OSError, ValueError."""
         if self._asked and max(self._asked.values()) <= boot_ns():
             self._asked.clear()
-            self.tell(self._held, ())
+            self._update(())
 
     def lacking(
         self, held: Iterable[tuple[Lease, Hold]], reservable: Callable[[str], bool]
@@ -231,11 +237,36 @@ class Promises:
         return {luns: guarantee for luns, guarantee in offers.items() if guarantee is not Guarantee.NONE}
 
     def tell(self, held: Mapping[ResourceId, Held], changed: Collection[ResourceId] | None = None) -> None:
-        """All that is held now, before anything is permitted under it. Raises OSError, ValueError.
+        """Write down all that is held now, before anything is permitted under it.
 
         ``changed``: what is held anew, in another way, or no more; None if the devices may have changed, too.
+        Raises Unpromised if one of these is live, and the file lacks its promise; OSError, ValueError.
         """
+        fencing = [r for r in (held if changed is None else changed) if r in held and _relies_on_file(held[r])]
         self._held = held
+        self._inherit()
+        try:
+            self._update(changed)
+        except OSError as error:
+            self._told = None  # so that run() writes it later, and logs the failure
+            if fencing and not self._file_has(fencing):
+                raise Unpromised(error.errno, error.strerror, error.filename) from None
+        if any(self._of_live(resource) is not None for resource in fencing) and sleep_has_begun(self._run_dir):
+            raise OSError(errno.EBUSY, GOING_TO_SLEEP)  # its grant has come very late
+
+    def _file_has(self, resources: Iterable[ResourceId]) -> bool:
+        """Tell whether the file has all that these leases promise, as it is. Raises OSError, ValueError."""
+        texts, resets = set(map(promise_text, read_promises(self._run_dir))), read_resets(self._run_dir)
+        return _read_held(self._run_dir) and all(
+            str(resource) in resets
+            if self._held[resource].lease.guarantee is Guarantee.WATCHDOG
+            else resource in self._cut and all(self._promises[dev] in texts for dev in self._under.of(resource))
+            for resource in resources
+        )
+
+    def _update(self, changed: Collection[ResourceId] | None) -> None:
+        """Bring the file into line with the leases. Raises OSError, ValueError."""
+        held = self._held
         self._inherit()
         if self._told is None:
             changed = None  # an earlier call may have failed, so check every lease
@@ -266,8 +297,6 @@ class Promises:
             self._promise(dev)
         if news or devices or self._awake != bool(self._fencing or self._asked):  # most leases promise nothing
             self._write()
-        if any(self._of_live(resource) in SELF_FENCING for resource in changed) and sleep_has_begun(self._run_dir):
-            raise OSError(errno.EBUSY, GOING_TO_SLEEP)  # its grant has come very late
 
     def _write(self) -> None:
         before, self._told = self._told, None  # if this fails, it is done again
@@ -307,7 +336,7 @@ class Promises:
     def _follow(self, new: Collection[DevNum] | None) -> None:
         """Tell of changed devices. ``new``: only these have come; None if more has happened."""
         if new is None or self._told is None or any(_is_way(self._devices.known[dev].device) for dev in new):
-            self.tell(self._held)
+            self._update(None)
             return
         for dev in new:
             self._promise(dev)
@@ -415,6 +444,10 @@ def _armed_before(run_dir: Path) -> dict[ResourceId, Guarantee]:
     except ValueError as error:  # the daemon still has to serve local disks, and its status
         log.critical("cannot read the promises of the previous daemon: %s", error)
         return {}
+
+
+def _relies_on_file(held: Held) -> bool:
+    return held.hold is Hold.LIVE and held.lease.guarantee in SELF_FENCING
 
 
 def _is_way(device: Device) -> bool:

@@ -36,7 +36,7 @@ from enforcer.workflow.leasing.foresight import foreseen
 from enforcer.workflow.leasing.holdings import Unbroken, forgetful, grows
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.lease_need import Need
-from enforcer.workflow.leasing.ledger import Ledger
+from enforcer.workflow.leasing.ledger import Ledger, Unpromised
 from enforcer.workflow.leasing.releases import Releases
 from enforcer.workflow.leasing.sharing import STALE_READER, UMOUNT_FIRST, Sharing, Want, covers
 from enforcer.workflow.leasing.waivers import Waivers
@@ -153,8 +153,7 @@ class Taking:
         pools = {lease.resource for lease in outcome.leases} - granted
         new = {resource for resource in granted if resource not in self._held}
         if denied := self._enter(outcome, need):  # first of all: whatever happens next, we know what is ours
-            self._ledger.publish()
-            return denied
+            return self._publish() or denied
         self._permit(outcome.leases, need)
         for pool in pools:  # the permit keeps its lease
             make_usable(self._ledger, pool, NoBlocks())
@@ -170,8 +169,7 @@ class Taking:
             or self._lost_pool(pools)
         )
         # what was granted is ours, refused or not: its uses are counted for it, and it is promised
-        self._ledger.publish()
-        if denied:
+        if denied := self._publish() or denied:
             if need.request is not None:
                 self._held.refused(new)
                 self.permit_over(need.request)
@@ -180,6 +178,14 @@ class Taking:
         self._permit(outcome.leases, need)
         self._vetoes.cleans.used(outcome.leases, need.facts.get("kind", ""))
         return outcome
+
+    def _publish(self) -> Denied | None:
+        """Publish a grant. Without its promise, it does not reach the guard's table."""
+        try:
+            self._ledger.publish()
+        except Unpromised as error:
+            return Denied(Standing.UNKNOWN, f"the promise of its lease cannot be written: {error}", remedy="try again")
+        return None
 
     # -- the steps up to the store's answer ----------------------------------------------------------------------------
 
