@@ -10,7 +10,7 @@ from pathlib import Path
 
 from enforcer import _command_log
 from enforcer.kernel import program
-from enforcer.linux import file_lock
+from enforcer.linux import file_lock, reserve
 from enforcer.lost._no_gate import TELLING, TELLING_S
 from enforcer.model.places import DETACHED
 from enforcer.settings import Settings
@@ -21,7 +21,7 @@ from enforcer.ways_out.leftovers import Leftovers
 def unload(chosen: Settings, command: str) -> bool:
     """Return whether a gate was loaded. Raises OSError."""
     with contextlib.suppress(OSError):
-        Path(chosen.paths.run_dir, DETACHED).touch(0o644)
+        reserve.touch(Path(chosen.paths.run_dir, DETACHED))
     if was_loaded := program.remove_pins(Path(chosen.paths.bpffs)):
         syslog.syslog(syslog.LOG_DAEMON | syslog.LOG_WARNING, f"{command} has taken the gate out of force")
     return was_loaded

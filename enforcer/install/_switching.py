@@ -15,9 +15,10 @@ from enforcer.daemon import _detaching, lock
 from enforcer.install import seal
 from enforcer.install.pair.services import Runner
 from enforcer.install.ungated import _is_alone
+from enforcer.linux import reserve, tmpfs
 from enforcer.linux._switch import OFF
 from enforcer.lost._no_gate import DISARMED
-from enforcer.lost.files import read_beat, write_promises
+from enforcer.lost.files import read_beat, withdraw_promises
 from enforcer.lost.removals import read_removals
 from enforcer.model.errors import EnforcerError
 from enforcer.model.findings import some
@@ -31,6 +32,7 @@ _COMMAND = "enforcer off"
 _BARS = "run/systemd/generator.early/*.d/60-enforcer-barred.conf"
 _LAST_BAR = "enforcer-zfs-import@.service"
 _SETTLE_S = 30.0  # only an fsck or an import that has its lease takes longer
+_FREE_BYTES, _FREE_INODES = 32 << 20, 8192  # systemd refuses a reload below 16 MiB, and its generators need more
 
 
 class Switch:
@@ -59,17 +61,18 @@ class Switch:
 
     def off(self) -> Iterator[str]:
         """Yield sentences for the administrator. If it fails before the gate is unloaded, all is as before."""
+        yield from self._make_room()
         with contextlib.ExitStack() as undo:
             if not self._mark.exists():
                 was_running = self._systemctl("is-active", "enforcerd", check=False) in ("active", "activating")
                 undo.callback(self._stay_on, start=was_running)
             self._mark.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-            self._mark.touch(0o644)
+            reserve.touch(self._mark)
             self._stop_units()
             with lock.held(self._run_dir):
                 armed = self.check_unused()  # a use may begin until the daemon has ended
-                (self._run_dir / DISARMED).touch(0o644)  # first, or the keeper would miss the gate and stop feeding
-                write_promises(self._run_dir, ())
+                reserve.touch(self._run_dir / DISARMED)  # first, or the keeper would miss the gate and stop feeding
+                withdraw_promises(self._run_dir)
                 undo.pop_all()
                 was_loaded = _detaching.unload(self._chosen, _COMMAND)
                 if was_loaded:
@@ -86,6 +89,7 @@ class Switch:
 
     def on(self) -> Iterator[str]:
         """Yield sentences for the administrator."""
+        yield from self._make_room()
         if self._mark.exists() or (self._run_dir / DETACHED).exists():
             yield from filter(None, [_command_log.record(self._chosen, "on", "enforcer on starts the daemon")])
             yield "keep other nodes from what you have mounted meanwhile, until enforcer who shows its lease as live"
@@ -97,7 +101,16 @@ class Switch:
             self._systemctl("start", "enforcerd")
         finally:
             if not Path(self._chosen.paths.bpffs).exists() and self._run_dir.exists():
-                (self._run_dir / DETACHED).touch(0o644)  # a keeper that starts later must know it too
+                reserve.touch(self._run_dir / DETACHED)  # a keeper that starts later must know it too
+
+    def _make_room(self) -> Iterator[str]:
+        """Enlarge a full /run. It stays so, because the daemon's next start needs the room too."""
+        for top in dict.fromkeys((self._disks.root / "run", self._run_dir.parent, self._run_dir)):
+            try:
+                if options := tmpfs.make_room(top, _FREE_BYTES, _FREE_INODES):
+                    yield f"{top} had too little room, so it has {options} until the next boot"
+            except OSError as error:
+                yield f"{top} cannot be enlarged: {error.strerror}"
 
     def _stop_units(self) -> None:
         if self._runner is None:

@@ -16,6 +16,7 @@ last word. All times are CLOCK_BOOTTIME, nanoseconds. Nothing here needs the gat
 
 from __future__ import annotations
 
+import contextlib
 import json
 import logging
 import os
@@ -24,7 +25,7 @@ from dataclasses import asdict, dataclass
 from functools import lru_cache
 from pathlib import Path
 
-from enforcer.linux import atomic_file
+from enforcer.linux import atomic_file, reserve
 from enforcer.linux.small_file import content
 from enforcer.model.clock import boot_ns
 
@@ -118,6 +119,18 @@ def write_promises(run_dir: Path, promises: tuple[Promise, ...], resets: tuple[s
     """Before anything may be written under them. ``resets``: resources whose leases promise the watchdog's, and that
     may be in use. Raises OSError."""
     write_promise_texts(run_dir, map(promise_text, promises), resets)
+
+
+def withdraw_promises(run_dir: Path) -> None:
+    """Promise nothing any more. That needs no room, because the file only gets shorter. Raises OSError."""
+    try:
+        write_promises(run_dir, ())
+    except OSError as error:
+        if error.errno not in reserve.FULL:
+            raise
+        # Not removed: the revoker would go on with what it has read last.
+        with contextlib.suppress(FileNotFoundError), (run_dir / PROMISED).open("r+b") as file:
+            file.write(b'{"promised": []}'.ljust(os.fstat(file.fileno()).st_size))
 
 
 def promise_text(promise: Promise) -> str:
