@@ -63,6 +63,7 @@ class AuditLog:
         capacity: int = 4096,
     ) -> None:
         self._path = path
+        self._aside = path.with_name(path.name + ASIDE)
         self._origin = origin
         self._group = group  # may read the log; without one it is for root alone
         self._journal = journal
@@ -76,6 +77,7 @@ class AuditLog:
         self._fd = -1
         self._tail: Tail | None = None  # what to chain to; None until the file was opened once
         self._reopen = False
+        self.is_overflowing = False  # records were dropped for the size of the file, and nobody has rotated it since
         self._closing = False
         self._urgent = threading.Event()  # a record waits that is no part of a burst
         self._thread = threading.Thread(target=self._work, name="audit-log", daemon=True)
@@ -111,6 +113,11 @@ class AuditLog:
         """Open the file anew before the next record (SIGHUP). A renamed file is noticed without it."""
         self._reopen = True
 
+    def why_losing(self) -> str:
+        """Tell why records are lost; "" as soon as a gap record has been written for them."""
+        with self._lock:
+            return ("; ".join(self._why) or "it cannot be written") if self._lost else ""
+
     def counters(self) -> dict[str, int]:
         """What was written and lost since the start."""
         with self._lock:
@@ -135,7 +142,7 @@ class AuditLog:
     def _work(self) -> None:
         while True:
             try:
-                job = self._queue.get(timeout=_RETRY_S if self._lost else None)
+                job = self._queue.get(timeout=_RETRY_S if self._lost or self.is_overflowing else None)
             except queue.Empty:
                 self._ready()
                 continue
@@ -178,6 +185,7 @@ class AuditLog:
                 self._open()
             elif os.fstat(self._fd).st_size >= FULL_BYTES:
                 self._make_room()
+            self.is_overflowing = self.is_overflowing and exists(self._aside)
         except OSError as error:
             self._failed(error)
             return False
@@ -208,9 +216,8 @@ class AuditLog:
 
     def _make_room(self) -> None:
         """Nobody has rotated the file in time. Raises OSError."""
-        aside = self._path.with_name(self._path.name + ASIDE)
-        if not exists(aside):
-            self._path.rename(aside)
+        if not exists(self._aside):
+            self._path.rename(self._aside)
             self._open()
             return
         dropped, size = first_record(self._fd), os.fstat(self._fd).st_size
@@ -220,6 +227,7 @@ class AuditLog:
         before = dropped.raw.get("follows")  # it was made when others were dropped: they count once more
         count = self._tail.seq - dropped.seq + (dropped.lost if before else 1)
         self._follows = str(before or dropped.prev)
+        self.is_overflowing = True
         self._lose(count, f"the log had reached {FULL_BYTES >> 20} MiB")
         self._tail = Tail(self._tail.prev, self._tail.seq, before=self._tail.before.and_bytes(-size))
 
