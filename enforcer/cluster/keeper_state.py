@@ -19,7 +19,7 @@ from enforcer.lost.files import read_deadline
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS
 
-_FILE = "keeper.json"
+FILE = "keeper.json"
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,17 +38,17 @@ class KeeperState:
 def write_state(run_dir: Path, state: KeeperState) -> None:
     """Raises OSError. The file is gone then, because an outdated one would mislead."""
     try:
-        atomic_file.write(run_dir / _FILE, json.dumps(asdict(state)) + "\n", mode=0o600)
+        atomic_file.write(run_dir / FILE, json.dumps(asdict(state)) + "\n", mode=0o600)
     except OSError:
         with contextlib.suppress(OSError):
-            (run_dir / _FILE).unlink()
+            (run_dir / FILE).unlink()
         raise
 
 
 def read_state(run_dir: Path) -> KeeperState:
     """The state of the last keeper; an empty one if none can be read."""
     try:
-        body = json.loads(content(f"{run_dir}/{_FILE}"))
+        body = json.loads(content(f"{run_dir}/{FILE}"))
         return KeeperState(**{key: type(empty)(body[key]) for key, empty in asdict(KeeperState()).items()})
     except (OSError, ValueError, KeyError, TypeError):
         return KeeperState()

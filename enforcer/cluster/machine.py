@@ -12,10 +12,12 @@ import json
 import logging
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from enforcer.linux import atomic_file
 from enforcer.linux.hardware import hardware_identity
+from enforcer.linux.late_writes import LateWrites
 from enforcer.model.lease import Holder
 
 log = logging.getLogger(__name__)
@@ -46,7 +48,7 @@ class Machine:
         with contextlib.suppress(PermissionError):
             hardware = hardware_identity(root)
         self._path, self._now = state_dir / FILE, Boot(me.boot_id, me.node, hardware)
-        self._known = self._read()
+        self._known, self._late = self._read(), LateWrites()
         ours = on_this_machine(self._known, self._now)
         #: This node, with the earlier boots that it proves to be over.
         self.holder = replace(me, after=tuple(dict.fromkeys(b.boot_id for b in ours if b.boot_id != me.boot_id)))
@@ -54,16 +56,15 @@ class Machine:
         self.former_names = frozenset((boot.node, boot.boot_id) for boot in ours if boot.node != me.node)
 
     def remember(self) -> None:
-        """Write this boot down, so that a power cut does not lose it. A failure is logged."""
+        """Write this boot down, so that a power cut does not lose it. After a failure, that is done later."""
         if self._known[:1] == [self._now]:
             return
         boots = list(dict.fromkeys([self._now, *self._known]))[:MOST_BOOTS]
+        text = json.dumps({"version": 1, "boots": [*map(asdict, boots)]}) + "\n"
         try:
-            atomic_file.write(
-                self._path, json.dumps({"version": 1, "boots": [*map(asdict, boots)]}) + "\n", durable=True
-            )
+            self._late.attempt(self._path, partial(atomic_file.write, self._path, text, durable=True))
         except OSError as error:
-            log.error("%s cannot be written (%s): after a crash, this boot's leases stay stranded", self._path, error)
+            log.error("%s cannot be written yet (%s): a crash would strand this boot's leases", self._path, error)
 
     def _read(self) -> list[Boot]:
         """The newest first."""

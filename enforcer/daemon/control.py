@@ -26,6 +26,7 @@ from enforcer import __version__
 from enforcer.audit.writer import AuditLog
 from enforcer.daemon.reporting._commands import Notice, run_by
 from enforcer.daemon.reporting.news import News
+from enforcer.linux import reserve
 from enforcer.model.errors import EnforcerError, PermissionRefused, UsageError
 from enforcer.model.escape import to_json
 from enforcer.workflow.portions import PORTION, in_portions
@@ -79,7 +80,8 @@ class Control:
 
     async def start(self) -> None:
         """Listen. Raises OSError."""
-        self._path.unlink(missing_ok=True)
+        reserve.touch(self._path)  # so that an inode is free for the socket, also on a full filesystem
+        self._path.unlink()
         try:
             self._server = await asyncio.start_unix_server(self._serve, str(self._path), limit=MOST_BYTES)
         except OSError as error:  # bind(2) names no file

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import logging
 import os
 import zlib
 from collections.abc import Mapping
@@ -17,8 +16,6 @@ from enforcer.policy.parse import PolicyErrors
 from enforcer.policy.rules import Policy
 from enforcer.settings import DEFAULT_PATH, Settings
 
-log = logging.getLogger(__name__)
-
 
 def file_for(settings: Settings) -> Path:
     """Name the copy. A trial with other settings has its own, even if it shares the state directory."""
@@ -28,14 +25,11 @@ def file_for(settings: Settings) -> Path:
 
 
 def keep(settings: Settings, contents: Mapping[str, bytes]) -> None:
-    """Replace the copy if it differs. After a failure, which is logged, the older copy stays."""
+    """Replace the copy if it differs. Raises OSError."""
     file = file_for(settings)
     text = json.dumps({"schema": 1, "files": [[name, content.decode()] for name, content in contents.items()]})
-    try:
-        file.parent.mkdir(parents=True, exist_ok=True, mode=0o750)
-        atomic_file.update(file, text.encode(), mode=0o600)
-    except OSError as error:
-        log.warning("cannot keep a copy of the policy, for a start after a mistake in it: %s", error)
+    file.parent.mkdir(parents=True, exist_ok=True, mode=0o750)
+    atomic_file.update(file, text.encode(), mode=0o600)
 
 
 def recall(settings: Settings) -> Policy | None:

@@ -18,6 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from enforcer.kernel import upcall_mount
+from enforcer.linux import atomic_file
 from enforcer.lost import lingering
 from enforcer.model.errors import EnforcerError
 
@@ -33,7 +34,7 @@ def held(run_dir: Path) -> Iterator[None]:
         before = _lock(file.fileno())
         still_there = [pid for pid in dict.fromkeys((*killed(run_dir), *before)) if lingering.threads(pid)]
         if still_there:  # its connection is open too, and the keeper would take its silence for ours
-            (run_dir / KILLED).write_text(" ".join(map(str, still_there)))
+            atomic_file.write(run_dir / KILLED, " ".join(map(str, still_there)))
             upcall_mount.abort(run_dir)
         else:
             (run_dir / KILLED).unlink(missing_ok=True)

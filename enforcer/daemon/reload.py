@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from pathlib import Path
 
 from enforcer.cluster import _offers
@@ -16,13 +17,14 @@ from enforcer.daemon.files import Taken, policy_stamp
 from enforcer.daemon.policies import first_policy, tell_fstypes
 from enforcer.daemon.reporting.recorder import Recorder
 from enforcer.kernel.tables import Tables
+from enforcer.linux.late_writes import LateWrites
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
 from enforcer.policy import never, parse
 from enforcer.policy.document import Problem
 from enforcer.policy.parse import PolicyErrors
 from enforcer.policy.rules import Implicit, Policy, only_recording
-from enforcer.settings import Settings, keep_copy, membership
+from enforcer.settings import Settings, keep_copy, last_copy, membership
 from enforcer.settings import load as load_settings
 from enforcer.settings.changes import DAEMON, after_reload, values
 from enforcer.workflow.current_policy import CurrentPolicy
@@ -38,6 +40,7 @@ class Configuration:
     def __init__(self, settings: Settings, *, audit_only: bool, policy_given: bool) -> None:
         """``audit_only``: no rule refuses anything. ``policy_given``: by the command line. Raises BadConfiguration."""
         self._settings, self._audit_only, self._policy_given = settings, audit_only, policy_given
+        self._late = LateWrites()
         stamp = policy_stamp(settings)
         policy, read = first_policy(settings, given=policy_given)
         self.first_policy = only_recording(policy) if audit_only else policy
@@ -47,7 +50,7 @@ class Configuration:
             stamp = None  # so that each look at the files reports the mistakes
         else:
             self._keep_policy(read)
-        _keep_settings(settings)
+        self._keep_settings(settings)
         self.taken = Taken(settings, values(settings, DAEMON), self.first_policy, stamp)
         self._warned = set[Problem]()
         self._warn(settings, self.first_policy)
@@ -65,7 +68,7 @@ class Configuration:
         _offers.note(Path(self._settings.paths.run_dir), taken.settings)
         self.taken = taken
         await asyncio.to_thread(self._keep_policy, contents)
-        await asyncio.to_thread(_keep_settings, taken.settings)
+        await asyncio.to_thread(self._keep_settings, taken.settings)
         return taken.policy
 
     def _read(self, generation: int) -> tuple[Taken, Mapping[str, bytes]]:
@@ -78,8 +81,21 @@ class Configuration:
         return Taken(fresh, after_reload(self.taken.in_force, values(fresh, DAEMON)), policy, stamp), contents
 
     def _keep_policy(self, contents: Mapping[str, bytes]) -> None:
-        if not self._policy_given:  # a trial by hand must not become the service's policy
-            last_policy.keep(self._settings, contents)
+        if self._policy_given:  # a trial by hand must not become the service's policy
+            return
+        try:
+            self._late.attempt(
+                last_policy.file_for(self._settings), partial(last_policy.keep, self._settings, contents)
+            )
+        except OSError as error:
+            log.warning("cannot keep a copy of the policy, for a start after a mistake in it: %s", error)
+
+    def _keep_settings(self, settings: Settings) -> None:
+        try:
+            if settings.file:
+                self._late.attempt(last_copy(settings.file), partial(keep_copy, settings.file))
+        except OSError as error:
+            log.warning("cannot keep a copy of the settings, for a start after a mistake in them: %s", error)
 
     def _warn(self, settings: Settings, policy: Policy) -> None:
         """Log the keys without effect and the masks that match nothing. A reload logs only new ones."""
@@ -88,14 +104,6 @@ class Configuration:
             if problem not in self._warned:
                 log.warning("%s", for_terminal(problem.for_journal(), 2048))
         self._warned = set(found)
-
-
-def _keep_settings(settings: Settings) -> None:
-    try:
-        if settings.file:
-            keep_copy(settings.file)
-    except OSError as error:
-        log.warning("cannot keep a copy of the settings, for a start after a mistake in them: %s", error)
 
 
 class Reload:

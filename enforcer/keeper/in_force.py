@@ -11,11 +11,13 @@ from __future__ import annotations
 import logging
 import os
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from enforcer.cluster import _settling
 from enforcer.cluster.identity import forget_session, promise_nothing
-from enforcer.cluster.keeper_state import KeeperState, last_ttl_s, read_state, write_state
+from enforcer.cluster.keeper_state import FILE, KeeperState, last_ttl_s, read_state, write_state
+from enforcer.linux.late_writes import LateWrites
 from enforcer.lost.files import read_deadline
 from enforcer.model.deadlines import Deadlines
 from enforcer.settings import Settings, StoreKind, _terms
@@ -86,6 +88,7 @@ class InForce:
 
     def __init__(self, chosen: Settings) -> None:
         self._run_dir = Path(chosen.paths.run_dir)
+        self._late = LateWrites()
         before = read_state(self._run_dir)
         in_force = values(chosen, KEEPER)
         pins = before.settings.get("paths.bpffs")
@@ -127,6 +130,6 @@ class InForce:
     def _write(self, state: KeeperState) -> None:
         self._state = state
         try:
-            write_state(self._run_dir, state)
+            self._late.attempt(self._run_dir / FILE, partial(write_state, self._run_dir, state))
         except OSError as error:
             log.error("cannot report to enforcerd which settings are in force: %s", error)

@@ -15,6 +15,8 @@ from dataclasses import asdict, dataclass
 from enum import StrEnum
 from pathlib import Path
 
+from enforcer.linux import reserve
+from enforcer.linux.late_writes import LateWrites
 from enforcer.lost.files import write
 
 REMOVED = "removed"  # a folder of the run directory
@@ -44,8 +46,13 @@ def note(run_dir: Path, removal: Removal) -> None:
     """Write a removal down, unless it is there already. Raises OSError."""
     file = _file(run_dir, removal)
     if not file.exists():
-        file.parent.mkdir(exist_ok=True)
+        reserve.make_folder(file.parent)
         write(file, asdict(removal))
+
+
+def note_in_any_case(run_dir: Path, removal: Removal, late: LateWrites) -> None:
+    """Write a removal down, now or when there is room. Raises OSError if it has to wait."""
+    late.attempt(_file(run_dir, removal), lambda: note(run_dir, removal))
 
 
 def forget(run_dir: Path, removal: Removal) -> None:

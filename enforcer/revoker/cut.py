@@ -23,6 +23,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from enforcer.linux.late_writes import LateWrites
 from enforcer.linux.presence import exists
 from enforcer.lost import files, filesystems, groups, removals
 from enforcer.lost.files import BEAT_NS, Beat, Deadline, Promise
@@ -85,6 +86,7 @@ class Revoker:
         self._run_dir, self._reset, self._say, self._root = run_dir, reset, say, root
         self._workers, self._shutdowns = Workers(), Workers()  # a filesystem that hangs must not keep a disk on
         self._controls, self._deletions = controls or Controls(root), Workers()
+        self._late = LateWrites()
         self._deadline: Deadline | None = None
         self._promises: tuple[Promise, ...] = ()
         self._groups: dict[Path, str] = {}  # control group of a command that has to end -> name of its lease
@@ -272,10 +274,16 @@ class Revoker:
     def _note(self, disk: Way) -> None:
         """Write down how to bring it back. If that fails, the cut goes on."""
         try:
-            for address in disk.addresses():
-                removals.note(self._run_dir, Removal(disk.name, disk.kind, address, self._luns.get(disk.name, ())))
+            addresses = disk.addresses()
         except OSError as error:
             log.error("%s may not come back by itself: %s", disk.name, error)
+            return
+        for address in addresses:
+            removal = Removal(disk.name, disk.kind, address, self._luns.get(disk.name, ()))
+            try:
+                removals.note_in_any_case(self._run_dir, removal, self._late)
+            except OSError as error:
+                log.error("%s comes back only when its note can be written: %s", disk.name, error)
 
     def _prove(self, disk: Way, end_ns: int) -> None:
         """Try until it is cut for good. Ends with an error if the time is over."""

@@ -9,10 +9,12 @@ import json
 import logging
 from collections.abc import Collection
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from urllib.parse import quote
 
-from enforcer.linux import atomic_file
+from enforcer.linux import atomic_file, reserve
+from enforcer.linux.late_writes import LateWrites
 
 log = logging.getLogger(__name__)
 WITHHELD = "withheld-paths"  # in the run directory, a line each: LUN, disk
@@ -59,6 +61,7 @@ class KeyNotes:
         self._saved: frozenset[str] = frozenset()  # in the file, now and after the write that is under way
         self._saving: asyncio.Task[None] | None = None
         self._written: dict[str, KeyNote | None] = {}
+        self._late_list, self._late_notes = LateWrites(), LateWrites()  # apart, because only the list may be slow
         self.load()
 
     def load(self) -> None:
@@ -103,11 +106,14 @@ class KeyNotes:
         if lun in self._written and self._written[lun] == note:
             return
         with contextlib.suppress(OSError):
-            self._place(lun).unlink(missing_ok=True)  # first, so that a full disk leaves no outdated note
-            if note is not None:
-                self._keys.mkdir(exist_ok=True)
-                atomic_file.write(self._place(lun), json.dumps({"key": f"{note.key:#x}", "evicted": note.evicted}))
+            self._late_notes.attempt(self._place(lun), partial(self._write_note, lun, note))
         self._written[lun] = note
+
+    def _write_note(self, lun: str, note: KeyNote | None) -> None:
+        self._place(lun).unlink(missing_ok=True)  # first, so that a full disk leaves no outdated note
+        if note is not None:
+            reserve.make_folder(self._keys)
+            atomic_file.write(self._place(lun), json.dumps({"key": f"{note.key:#x}", "evicted": note.evicted}))
 
     def _place(self, lun: str) -> Path:
         return self._keys / quote(lun, safe="")
@@ -138,7 +144,8 @@ class KeyNotes:
             self._saving = asyncio.create_task(self._save())
 
     def _write_luns(self, luns: Collection[str]) -> None:
+        text = "".join(f"{lun}\n" for lun in sorted(luns))
         try:
-            atomic_file.write(self._file, "".join(f"{lun}\n" for lun in sorted(luns)))
+            self._late_list.attempt(self._file, partial(atomic_file.write, self._file, text))
         except OSError as error:
             log.warning("a later boot will look for this node's keys only where the settings say: %s", error)

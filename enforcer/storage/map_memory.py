@@ -13,9 +13,11 @@ import logging
 import threading
 from collections.abc import Callable
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 
-from enforcer.linux import atomic_file
+from enforcer.linux import atomic_file, reserve
+from enforcer.linux.late_writes import LateWrites
 from enforcer.model.resource import DevNum
 from enforcer.storage import sysfs
 from enforcer.storage.hardware import Hardware
@@ -30,6 +32,7 @@ class MapMemory:
     def __init__(self, place: Path) -> None:
         self._place, self._lock = place, threading.Lock()
         self._maps: dict[DevNum, tuple[str, Hardware]] = {}
+        self._late = LateWrites()
 
     def note(self, layer: Layer, path: Hardware) -> None:
         """Note what the paths of a map say now. Raises Unreadable."""
@@ -39,12 +42,19 @@ class MapMemory:
                 return
             self._maps[layer.dev] = now
             try:
-                self._place.mkdir(exist_ok=True)
-                atomic_file.write(file, json.dumps({"map": now[0], "path": asdict(path)}))
+                self._late.attempt(file, partial(self._write, file, json.dumps({"map": now[0], "path": asdict(path)})))
             except OSError as error:
                 log.warning("the next enforcerd will not know which LUN %s leads to: %s", layer.dm_name, error)
-                with contextlib.suppress(OSError):
-                    file.unlink()
+
+    def _write(self, file: Path, text: str) -> None:
+        """Raises OSError. The file is gone then, because an outdated one would mislead."""
+        try:
+            reserve.make_folder(self._place)
+            atomic_file.write(file, text)
+        except OSError:
+            with contextlib.suppress(OSError):
+                file.unlink()
+            raise
 
     def recall(self, layer: Layer) -> Hardware | None:
         """Tell what the paths of this very map said last. Raises Unreadable."""
@@ -81,7 +91,7 @@ class DeadMaps:
     def add(self, dev: DevNum, generation: str) -> None:
         """Note a dead map. Raises OSError."""
         if self._place is not None:
-            self._place.mkdir(exist_ok=True)
+            reserve.make_folder(self._place)
             atomic_file.write(self._place / str(dev), generation)
         self._maps[str(dev)] = generation
 

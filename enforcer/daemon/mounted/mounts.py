@@ -144,18 +144,18 @@ class Mounts:
                     log.exception("cannot report the mounts; retrying")
         finally:
             self._keep_at = 0.0
-            try:
-                self._keep()
-            except OSError as error:
-                log.error("the next enforcerd will not know what was mounted: %s", error)
+            self._keep()
 
     def _keep(self) -> None:
         """Write down what is mounted, if that has changed, and not too often."""
         now = tuple(self._told.values())
         if now != self._kept and time.monotonic() >= self._keep_at:
             self._keep_at = time.monotonic() + EVERY_S
-            self._memory.keep(now)
-            self._kept = now
+            try:
+                self._memory.keep(now)
+                self._kept = now
+            except OSError as error:
+                log.error("the next enforcerd will not know what was mounted: %s", error)
 
     async def look(self) -> None:
         """Tell all that has changed until now."""

@@ -11,10 +11,12 @@ import json
 import logging
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from enforcer.linux import atomic_file
+from enforcer.linux.late_writes import LateWrites
 from enforcer.model.resource import Device, DevNum
 from enforcer.storage._running_stacks import Kind, Running
 
@@ -46,7 +48,7 @@ class OutdatedStacks:
         self._file = file
         self._boot_id = boot_id
         self._layers = self._read()
-        self._unsaved = False
+        self._late = LateWrites()
 
     def __iter__(self) -> Iterator[Outdated]:
         return iter(self._layers)
@@ -66,21 +68,22 @@ class OutdatedStacks:
         return next((each for each in self._layers if dev in each.group_disks), None) if self._layers else None
 
     def replace(self, layers: Iterable[Outdated]) -> None:
-        """Make these the list, and save it. If that fails, the next call tries again."""
+        """Make these the list, and save it. After a failure, it is saved later."""
         before, self._layers = self._layers, tuple(layers)
-        if before == self._layers and not self._unsaved:
+        if before == self._layers:
             return
         try:
-            if self._layers:
-                body = {"boot_id": self._boot_id, "layers": [*map(asdict, self._layers)]}
-                atomic_file.write(self._file, json.dumps(body) + "\n")
-            else:
-                self._file.unlink(missing_ok=True)
-            self._unsaved = False
+            self._late.attempt(self._file, partial(self._save, self._layers))
         except OSError as error:
-            if not self._unsaved:
-                log.error("the next enforcerd will not know which stacks are outdated: %s", error)
-            self._unsaved = True
+            log.error("the next enforcerd will not know which stacks are outdated: %s", error)
+
+    def _save(self, layers: tuple[Outdated, ...]) -> None:
+        if layers:
+            atomic_file.write(
+                self._file, json.dumps({"boot_id": self._boot_id, "layers": [*map(asdict, layers)]}) + "\n"
+            )
+        else:
+            self._file.unlink(missing_ok=True)
 
     def _read(self) -> tuple[Outdated, ...]:
         try:

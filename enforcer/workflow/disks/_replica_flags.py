@@ -16,7 +16,7 @@ from pathlib import Path
 
 from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import KernelEvent
-from enforcer.linux import atomic_file
+from enforcer.linux import atomic_file, reserve
 from enforcer.model.request_clock import own_limits
 from enforcer.model.resource import DevNum
 from enforcer.storage import read_only, sysfs
@@ -60,7 +60,7 @@ class ReplicaFlags:
                 disk = read_only.whole_disk(self._disks.root, dev) or dev
                 generation = self._generation(disk)
                 if self._noted.get(disk) != generation and await self._is_protected(disk):
-                    self._place.mkdir(exist_ok=True)
+                    reserve.make_folder(self._place)
                     atomic_file.write(self._place / str(disk), generation)
                     self._noted[disk] = generation
                     self._wake.set()

@@ -11,9 +11,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from enforcer.linux import atomic_file
+from enforcer.linux.late_writes import LateWrites
 from enforcer.model.resource import DevNum
 
 log = logging.getLogger(__name__)
@@ -29,6 +31,7 @@ class GuardedSwap:
         self._known: frozenset[DevNum] | None = None
         self._all = False  # what was remembered cannot be read
         self._seen: set[DevNum] = set()
+        self._late = LateWrites()
 
     def was_guarded(self, dev: DevNum) -> bool:
         """True if active swap on this device is none of the node's own."""
@@ -61,7 +64,8 @@ class GuardedSwap:
         self._known = seen
         if self._file is None:
             return
+        text = "".join(f"{dev}\n" for dev in sorted(seen))
         try:
-            atomic_file.write(self._file, "".join(f"{dev}\n" for dev in sorted(seen)))
+            self._late.attempt(self._file, partial(atomic_file.write, self._file, text))
         except OSError as error:
             log.error("%s cannot be written (%s): swap may unguard its disk after a restart", self._file, error)

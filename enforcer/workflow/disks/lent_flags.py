@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from enforcer.linux import atomic_file
+from enforcer.linux import atomic_file, reserve
 from enforcer.model.clock import boot_ns
 from enforcer.model.resource import Device, DevNum
 from enforcer.storage import read_only
@@ -46,7 +46,7 @@ class LentFlags:
         if self._is_used(dev) and not in_use:
             return False
         try:
-            self._place.mkdir(exist_ok=True)
+            reserve.make_folder(self._place)
             atomic_file.write(self._place / str(dev), _identity(device))
             self._until_ns[dev] = until_ns
             await self._disks.ask(FLAG, dev, partial(read_only.set_read_only, self._disks, dev))

@@ -17,12 +17,14 @@ import contextlib
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from shlex import quote
 
 from enforcer.cluster._offers import offered
 from enforcer.cluster.store import Joins, Telling
 from enforcer.linux import process
+from enforcer.linux.late_writes import LateWrites
 from enforcer.lost import groups
 from enforcer.lost.files import read_deadline, revoker_trouble
 from enforcer.lost.named import NAMED, Named, read_named, write_named
@@ -83,6 +85,7 @@ class NamedLeases:
         self._in_the_way, self._notice = in_the_way, notice
         self._book: dict[str, _Entry] = {}
         self._booked = asyncio.Event()
+        self._late = LateWrites()
         self._highest: dict[str, int] = {}  # token ever seen
         self._blind = False  # what an earlier daemon wrote down is damaged
 
@@ -247,7 +250,7 @@ class NamedLeases:
             asyncio.get_running_loop().remove_reader(entry.owner.descriptor)
             entry.owner.close()
         del self._book[entry.named.name]
-        with contextlib.suppress(OSError):  # then the next daemon finds that it is over
+        with contextlib.suppress(OSError):  # it is written later, or the next daemon finds that it is over
             self._write()
         if entry.named.token:
             self._tell("lease-lost" if entry.lost else "lease-release", entry, "was lost" if entry.lost else "is free")
@@ -375,7 +378,7 @@ class NamedLeases:
 
     def _write(self) -> None:
         """Raises OSError."""
-        write_named(self._run_dir, self.held())
+        self._late.attempt(self._run_dir / NAMED, partial(write_named, self._run_dir, self.held()))
 
     def _tell(self, kind: str, entry: _Entry, what: str) -> None:
         named = entry.named

@@ -32,13 +32,10 @@ class Kept:
 
 
 def write(file: Path, all_kept: Sequence[Kept]) -> None:
-    """Write the file whole, or not at all. It is private, because an argument may be a password."""
+    """Write the file whole, or not at all. It is private, because an argument may be a password. Raises OSError."""
     entries = [{**asdict(kept), "devices": [str(dev) for dev in kept.devices]} for kept in all_kept]
-    try:
-        if entries or file.exists():
-            atomic_file.write(file, json.dumps({"version": _VERSION, "prepared": entries}), mode=0o600)
-    except OSError as error:
-        log.error("%s cannot be written (%s): the next daemon undoes no steps", file, error)
+    if entries or file.exists():
+        atomic_file.write(file, json.dumps({"version": _VERSION, "prepared": entries}), mode=0o600)
 
 
 def read(file: Path) -> list[Kept]:

@@ -12,9 +12,11 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from weakref import WeakValueDictionary
 
+from enforcer.linux.late_writes import LateWrites
 from enforcer.model.resource import DevNum
 from enforcer.workflow.preparing import logins, memory, sessions
 from enforcer.workflow.preparing.commands import Commands
@@ -64,6 +66,7 @@ class Runs:
         self, run_dir: Path, notice: Notice, in_use: Callable[[DevNum], bool], commands: Commands | None = None
     ) -> None:
         self._file, self._notice, self._in_use = run_dir / memory.FILE, notice, in_use
+        self._late = LateWrites()
         self._commands = commands or Commands()
         self._all: dict[Prepared, None] = {}  # in the order in which they began
         self._undoing = set[asyncio.Task[None]]()
@@ -288,18 +291,12 @@ class Runs:
 
     def changed(self) -> None:
         """Write down what the next daemon has to know."""
-        memory.write(
-            self._file,
-            [
-                Kept(
-                    each.rule,
-                    each.what,
-                    each.undo_after_use,
-                    tuple(sorted(each.devices)),
-                    each.run.needs,
-                    tuple(each.run.undos),
-                )
-                for each in self._all
-                if each.run.undos or each.devices
-            ],
-        )
+        kept = [
+            Kept(x.rule, x.what, x.undo_after_use, tuple(sorted(x.devices)), x.run.needs, tuple(x.run.undos))
+            for x in self._all
+            if x.run.undos or x.devices
+        ]
+        try:
+            self._late.attempt(self._file, partial(memory.write, self._file, kept))
+        except OSError as error:
+            log.error("%s cannot be written (%s): the next daemon undoes no steps", self._file, error)
