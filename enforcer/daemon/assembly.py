@@ -63,6 +63,7 @@ from enforcer.daemon.reporting._command_notes import CommandNotes
 from enforcer.daemon.reporting._earlier_runs import last_record
 from enforcer.daemon.reporting.news import to_all
 from enforcer.daemon.reserving import wiring as reserving_wiring
+from enforcer.daemon.room import wiring as room_wiring
 from enforcer.daemon.rounds import wiring as rounds_wiring
 from enforcer.daemon.rounds._blockers import Blockers
 from enforcer.daemon.standby import wiring as standby_wiring
@@ -228,7 +229,7 @@ async def put_together(
     features = together(outdated, features)  # first: a listener that fails ends the round
     features = together(features, Feature(status=(memory.status,), on_look=(memory.hear,), early_loops=(memory.run,)))
     pending = Pending(base.settings, files, core.session, policy_given=start.policy_given)
-    features = together(features, warnings, homes, hold, cib_wiring.wire(cib, view))
+    features = together(features, warnings, homes, hold, cib_wiring.wire(cib, view), room_wiring.wire(base))
     features = together(features, Feature(findings=(lambda: cib.found, *([comparer.findings] if comparer else []))))
     features = together(features, standby_wiring.wire(base, core, outdated.watch, accept))
     features = together(features, Feature(status=(pending.status,), loops=(files.run,)))
