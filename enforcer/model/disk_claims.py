@@ -27,6 +27,10 @@ class Claims:
     others: Mapping[str, Mapping[str, Claim]] = field(default_factory=dict)  # by LUN and node
     fence_remedies: Mapping[str, str] = field(default_factory=dict)  # by node, if a fencing ends its claims of the boot
 
+    def of_boot(self, lun: str) -> frozenset[str]:
+        """Name the other nodes whose claims on a LUN end with a fencing."""
+        return frozenset(node for node, kind in self.others.get(lun, {}).items() if kind is Claim.OF_BOOT)
+
     def differences(self, before: Claims) -> set[str]:
         """Name the LUNs that must be judged again."""
         claimed = (lun for lun in {*self.others, *before.others} if self.others.get(lun) != before.others.get(lun))

@@ -93,6 +93,11 @@ def uses_in(entries: Iterable[str]) -> frozenset[UnleasedUse]:
     return frozenset([UnleasedUse(ResourceId.parse(name), kind == "system") for kind, _, name in told if name])
 
 
+def claims_for_the_boot(entries: Iterable[str]) -> bool:
+    """Tell whether a fencing would end one of the claims on LUNs."""
+    return any(Claim.OF_BOOT in entry.removeprefix(CLAIMS) for entry in entries if entry.startswith(CLAIMS))
+
+
 def claims_in(entries: Collection[str]) -> frozenset[str]:
     """Read only the claimed LUNs. Most records have none, and are not parsed."""
     runs = next((entry.removeprefix(CLAIMS) for entry in entries if entry.startswith(CLAIMS)), "")

@@ -26,7 +26,7 @@ from enforcer.cluster.kubernetes.stances import state_in
 from enforcer.cluster.kubernetes.standing import Standing
 from enforcer.model import disk_facts
 from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import UNHEARD, Holder, Lease
+from enforcer.model.lease import UNHEARD, UNREADABLE, Holder, Lease, NodeRecord
 from enforcer.model.node_state import Gate, Guard
 
 log = logging.getLogger(__name__)
@@ -78,10 +78,13 @@ class Departures:
                 return
             self._within = min(ring.WHOLE, 4 * self._within)
 
-    async def only_fenced(self, seen: Mapping[str, frozenset[str]]) -> dict[str, frozenset[str]]:
+    async def only_fenced(
+        self, seen: Mapping[str, frozenset[str]], counts: Callable[[str, NodeRecord], bool] = lambda *_: True
+    ) -> dict[str, frozenset[str]]:
         """Select the LUNs that no other node sees unless it is fenced. Raises EnforcerError.
 
         ``seen`` has only the neighbours, and one of those may stand for any number of other nodes.
+        Of those other nodes, only the ones must be fenced for which ``counts(lun, record)`` holds.
         """
         sessions = Sessions(self._api, self._me)
 
@@ -94,6 +97,9 @@ class Departures:
                 if not await fenced(node):
                     return False
             for record in await self._others_on(lun, self._me.node):
+                is_unreadable = record.holder.boot_id == UNREADABLE
+                if not counts(lun, NodeRecord(record.holder, record.policy, record.entries, False, "", is_unreadable)):
+                    continue
                 session = await fenced(record.holder.node)
                 if session is None or not _is_over(session, record.holder.boot_id):
                     return False

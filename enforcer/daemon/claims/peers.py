@@ -29,6 +29,11 @@ def claims_on(names: Mapping[str, str], records: Iterable[NodeRecord], unsaid: C
     return found
 
 
+def has_claim_on(lun: str, record: NodeRecord) -> bool:
+    """Tell whether a node may claim a LUN, in any way."""
+    return record.luns_unknown or bool(claims_on({lun: lun}, [record], Claim.LASTING))
+
+
 def _unguarded(told: disk_facts.Published) -> list[str]:
     """A node with very many LUNs publishes no state. Nothing would ever end a refusal for that."""
     if (state := node_state.read(told.state, told.luns | told.former)) is None:

@@ -91,7 +91,7 @@ def _make_judge(
         of_volumes,
         ReaderStage(leases, devices, disks, (of_volumes.use, agreement.reach), replicas),
         paths=PathStage(core.reservations, policy).admit,
-        new_disks=NewDisks(devices, policy, base.store_state, inherit).wait,
+        new_disks=NewDisks(devices, policy, base.store_state, fencings, inherit).wait,
         compared_disks=ComparedDisks(devices, policy, base.store_state, fencings, doubts),
         cut_maps=CutMaps(base.run_dir).refuse,
         dead_maps=partial(refuse_dead_map, leases.gone),

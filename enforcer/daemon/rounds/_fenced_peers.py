@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Finds the LUNs without a rule that only fenced nodes see besides this one. The policy leases those, and refuses none.
 
+Where the default leases each shared LUN, it also finds the claims that a fencing has ended, whoever else sees the LUN.
+
 It only turns a refusal into a question to the store. The lease, and the uses that nodes publish, decide as ever.
 """
 
@@ -38,13 +40,18 @@ class FencedPeers:
         policy: CurrentPolicy,
         records: Callable[[], Sequence[NodeRecord]],
         only_fenced: Callable[[Seen], Awaitable[Seen]],
+        claims_ended: Callable[[Seen], Awaitable[Seen]],
         pause_s: float,
     ) -> None:
-        """``only_fenced`` selects from the LUNs. It is asked when they or their nodes change, and after each pause."""
+        """``only_fenced`` selects LUNs by the nodes that see them, ``claims_ended`` by those that claim them.
+
+        They are asked when the LUNs or their nodes change, when a caller waits, and after each pause.
+        """
         self._devices = devices
         self._policy = policy
         self._records = records
         self._only_fenced = only_fenced
+        self._claims_ended = claims_ended
         self._pause_ns = int(pause_s * SECOND_NS)
         self._judged: object = None
         self._without_rule: Seen = {}
@@ -55,25 +62,36 @@ class FencedPeers:
 
     async def hear(self, _leases: tuple[HeldLease, ...]) -> None:
         """Call it after a round has learnt what the other nodes see. A failure must not stop the grants."""
-        seen = self._seen_without_rule()
-        if not seen and not self._fenced:
+        others = self._devices.other_nodes
+        is_wanted = others.fence_checks_wanted > 0
+        await self._check(is_wanted=is_wanted)
+        others.fence_checks_wanted -= is_wanted
+
+    async def _check(self, *, is_wanted: bool) -> None:
+        others, seen = self._devices.other_nodes, self._seen_without_rule()
+        if not (seen or self._fenced or others.ended_claims):
             return
-        question = seen, {each.holder for each in self._records() if not each.live}
-        if question == self._asked and boot_ns() < self._next_ns:
+        claims = others.claims if self._policy.now.defaults.multi_attached is MultiAttached.LEASE else None
+        claimed = {lun: nodes for lun in seen if (nodes := claims.of_boot(lun))} if claims else {}
+        question = seen, claimed, {each.holder for each in self._records() if not each.live}
+        if question == self._asked and boot_ns() < self._next_ns and not is_wanted:
             return
         self._asked = question
         self._next_ns = boot_ns() + self._pause_ns
         try:
             fenced = await self._only_fenced(seen)
+            ended = await self._claims_ended({lun: nodes for lun, nodes in claimed.items() if lun not in fenced})
         except EnforcerError as error:
             if not self._trouble:
                 log.info("it is unknown whether the nodes that see a LUN without a rule are fenced: %s", error)
             self._trouble = str(error)
             return
         self._trouble = ""
-        changed = {lun for lun, _ in fenced.items() ^ self._fenced.items()}
-        self._fenced = fenced
-        note_fenced(self._devices.other_nodes, fenced)
+        changed = {
+            lun for lun, _ in (fenced.items() ^ self._fenced.items()) | (ended.items() ^ others.ended_claims.items())
+        }
+        self._fenced, others.ended_claims = fenced, ended
+        note_fenced(others, fenced)
         numbers = self._devices.catalogue.numbers_on
         await self._devices.classifier.judge_again({dev for lun in changed for dev in numbers(lun)})
 
@@ -84,7 +102,7 @@ class FencedPeers:
             seen = {lun: seen[lun] for lun in claims.others.keys() & seen.keys()}
         elif default in (MultiAttached.LEASE, MultiAttached.PERMIT):
             return {}
-        if self._judged != (now := (catalogue.changes, catalogue.judgements)):
+        if self._judged != (now := (catalogue.changes, catalogue.judgements, seen)):
             shared = (x for x in catalogue.known.values() if x.facts.seen_by)
             by_default = (x.device for x in shared if left_to_multi_attached(self._policy.now, x.device, x.facts))
             self._without_rule = {r.lun: seen[r.lun] for x in by_default for r in x.resources if r.lun in seen}

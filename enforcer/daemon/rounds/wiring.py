@@ -10,6 +10,7 @@ from functools import partial
 from enforcer.cluster.store import TellsNearby
 from enforcer.daemon.backends import make_board
 from enforcer.daemon.claims.claimant import Claimant
+from enforcer.daemon.claims.peers import has_claim_on
 from enforcer.daemon.contents.comparer import Comparer
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
@@ -156,7 +157,8 @@ def _absent_nodes(base: Base, core: Core, neighbours: Neighbours, peer_uses: Pee
 
     fenced_peers = partial(FencedPeers, core.devices, base.policy, records)
     if not isinstance(store, TellsNearby):
-        return Feature(on_leases=(fenced_peers(partial(guarded_and_fenced, store, records), 0).hear,))
+        select = partial(guarded_and_fenced, store, records)
+        return Feature(on_leases=(fenced_peers(select, select, 0).hear,))
     from enforcer.cluster.kubernetes._departures import Departures
     from enforcer.cluster.kubernetes.store import KubernetesStore
     from enforcer.daemon.kubernetes._departed_nodes import DepartedNodes
@@ -165,7 +167,8 @@ def _absent_nodes(base: Base, core: Core, neighbours: Neighbours, peer_uses: Pee
     ttl_s = base.settings.store.deadlines().ttl_s
     departures = Departures(store.api, base.me, store.standing, partial(base.recorder.notice, "node-retire"))
     departed = DepartedNodes(departures, ttl_s, neighbours.publish_again)
-    return Feature(on_leases=(fenced_peers(departed.only_fenced, ttl_s / 4).hear,), loops=(departed.run,))
+    ended = partial(departures.only_fenced, counts=has_claim_on)
+    return Feature(on_leases=(fenced_peers(departed.only_fenced, ended, ttl_s / 4).hear,), loops=(departed.run,))
 
 
 def _attribute_uses(own_uses: OwnUses) -> Feature:

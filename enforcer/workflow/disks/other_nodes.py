@@ -43,6 +43,8 @@ class OtherNodes:
         """``unknown``: nothing is known until :meth:`learn`. ``alone``: the lease store is for this node only."""
         self._seen_by: Mapping[str, frozenset[str]] | None = None if unknown else {}
         self._fenced: Mapping[str, frozenset[str]] = {}
+        self.ended_claims: Mapping[str, frozenset[str]] = {}  # LUN -> the nodes whose claims a fencing has ended
+        self.fence_checks_wanted = 0  # so many of the next rounds must ask for fencings, because a caller waits
         self.names = OtherNames()
         self.alone = alone
         self.claims: Claims | None = None  # None where no disk needs a claim, as on a node that is alone
@@ -94,8 +96,12 @@ class OtherNodes:
         luns = [r.lun for r in own if r.lun not in claims.private and can_be_claimed(r.lun)] if claims else []
         if claims is None or not luns:
             return Facts(seen_by, unresolved, alone=self.alone)
-        over = Claim.OF_BOOT if isinstance(seen_by, FencedNodes) else None
-        claimed_by = (node for lun in luns for node, kind in claims.others.get(lun, {}).items() if kind is not over)
+        claimed_by = (
+            node
+            for lun in luns
+            for node, kind in claims.others.get(lun, {}).items()
+            if kind is Claim.LASTING or not (isinstance(seen_by, FencedNodes) or node in self.ended_claims.get(lun, ()))
+        )
         pending = not claims.settled.issuperset(luns)
         return Facts(seen_by, unresolved, self.alone, True, pending, frozenset(claimed_by))
 

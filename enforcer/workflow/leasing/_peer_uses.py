@@ -24,7 +24,7 @@ from enforcer.cluster.rosters import HasRosters
 from enforcer.cluster.store import FindsUses, LeaseStore
 from enforcer.model._moves import CURRENT_S, to_follow
 from enforcer.model.disk_content import has_claim_of_boot
-from enforcer.model.disk_facts import MOVED, UnleasedUse, uses_in
+from enforcer.model.disk_facts import MOVED, UnleasedUse, claims_for_the_boot, uses_in
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import (
     SELF_FENCING,
@@ -133,9 +133,10 @@ class PeerUses:
     def holders(self) -> set[Holder]:
         """List the nodes that use a LUN of this node without a lease, as of the last round.
 
-        A disk without an identity may come here only after a fencing, so each claim that ends with one counts too.
+        A disk may come here only after a fencing, so each claim that ends with one counts too.
         """
-        claimants = {x.holder for x in self._records if x.holder.node != self._me.node and has_claim_of_boot(x.luns)}
+        others = (x for x in self._records if x.holder.node != self._me.node)
+        claimants = {x.holder for x in others if has_claim_of_boot(x.luns) or claims_for_the_boot(x.luns)}
         return claimants | {use.holder for lun in self._by_lun.keys() & self._listed for use in self._by_lun[lun]}
 
     async def as_leases(self, node: str) -> list[HeldLease]:

@@ -22,7 +22,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from enforcer.cluster.claims import fence_command
@@ -116,6 +116,13 @@ class ManagerFencings:
         if not isinstance(self._view, NoCluster):
             await self.look()
         return any(boot.over for (name, _), boot in self._boots.items() if name == node)
+
+    async def awaits_end_of(self, nodes: Collection[str]) -> bool:
+        """Ask the manager now, and tell whether it has fenced one of these nodes, whose session has yet to end."""
+        if not isinstance(self._view, NoCluster):
+            await self.look()
+        boots = (boot for (node, _), boot in self._boots.items() if node in nodes)
+        return any(boot.alive_since_s is not None and not boot.over for boot in boots)
 
     def explain(self, denied: Denied) -> Denied:
         """Say so if somebody in the way was fenced and may run on all the same."""

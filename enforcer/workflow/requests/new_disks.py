@@ -4,18 +4,21 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable
 
 from enforcer.kernel import abi
 from enforcer.model._fenced_nodes import FencedNodes
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import ROUND_S, SECOND_NS
+from enforcer.model.disk_claims import Claims
 from enforcer.model.intent import Source, Verdict
 from enforcer.policy.engine import decide
 from enforcer.policy.rules import MultiAttached
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.known import Known
+from enforcer.workflow.leasing.manager_fencings import ManagerFencings
 from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.requests.request import GO_ON, Request
 
@@ -26,6 +29,7 @@ _AGAIN_NS = SECOND_NS // 2  # between two rounds that one caller asks for
 _RETRY_NS = int(ROUND_S * SECOND_NS)  # the last round's trouble may be over, as when the network has just come up
 _ANSWER_NS = SECOND_NS  # of the caller's time is kept for the lease
 _WITHDRAWAL_NS = int(4 * ROUND_S * SECOND_NS)  # a node that runs sees ours, guards the disk, leases its uses, and tells
+_FENCE_CHECKS = 2  # a round that is under way may have looked at the store too early
 _WAY_OUT = (
     "try again when the lease store answers; "
     'if no other node sees the disk, a rule with mode = "off" and all requests in "on" opens it'
@@ -35,9 +39,17 @@ _WAY_OUT = (
 class NewDisks:
     """It permits nothing: the policy decides afterwards."""
 
-    def __init__(self, devices: Devices, policy: CurrentPolicy, store: StoreState, inherit: Inherit | None) -> None:
+    def __init__(
+        self,
+        devices: Devices,
+        policy: CurrentPolicy,
+        store: StoreState,
+        fencings: ManagerFencings,
+        inherit: Inherit | None,
+    ) -> None:
         """``inherit`` is None on a node that claims nothing."""
         self._devices, self._policy, self._store, self._inherit = devices, policy, store, inherit
+        self._fencings = fencings
 
     async def wait(self, request: Request) -> Verdict | None:
         """Wait for this node's round, and for the end of another node's claim. Refuse if no round comes."""
@@ -61,12 +73,38 @@ class NewDisks:
                 self._store.hurry()
                 asks_ns = now_ns + _AGAIN_NS
             await asyncio.sleep(_POLL_S)
+        if self._claimants(request):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout((end_ns - boot_ns()) / SECOND_NS):
+                    await self._hear_of_fencings(request)
         return GO_ON
 
-    def _unsettled(self, request: Request) -> list[Known]:
+    async def _hear_of_fencings(self, request: Request) -> None:
+        """Learn now whether a fencing has ended a claim in the way. Pacemaker repeats no failed start."""
+        while not self._store.trouble:
+            if not await self._fencings.awaits_end_of(self._claimants(request)):
+                break
+            await asyncio.sleep(_AGAIN_NS / SECOND_NS)
+        others = self._devices.other_nodes
+        others.fence_checks_wanted = _FENCE_CHECKS
+        while others.fence_checks_wanted and self._claimants(request) and not self._store.trouble:
+            self._store.hurry()
+            await asyncio.sleep(_POLL_S)
+
+    def _claimants(self, request: Request) -> set[str]:
+        """Name the nodes in the way whose claims end with a fencing."""
+        claims = self._devices.other_nodes.claims or Claims()
+        claimed = (each for each in self._known(request) if each.facts.claimed_by and self._waits(each))
+        return {
+            x for each in claimed for r in each.device.resources for x in claims.of_boot(r.lun) & each.facts.claimed_by
+        }
+
+    def _known(self, request: Request) -> list[Known]:
         found = request.found
-        known = (self._devices.known.get(each.dev) for each in (found.device, *found.others) if each)
-        return [each for each in known if each and self._may_change(each) and self._waits(each)]
+        return [*filter(None, (self._devices.known.get(each.dev) for each in (found.device, *found.others) if each))]
+
+    def _unsettled(self, request: Request) -> list[Known]:
+        return [each for each in self._known(request) if self._may_change(each) and self._waits(each)]
 
     def _may_change(self, known: Known) -> bool:
         peers = (self._devices.others.neighbours or ()) if known.facts.claimed_by else ()

@@ -28,7 +28,7 @@ from enforcer.policy.engine import (
     under_guard,
 )
 from enforcer.policy.loops import decide_loop
-from enforcer.policy.rules import Policy, RuleMode
+from enforcer.policy.rules import MultiAttached, Policy, RuleMode
 from enforcer.policy.words import spelling
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
@@ -49,14 +49,15 @@ def _is_path_probe(request: Request) -> bool:
     return probes and request.caller.exe.endswith("/multipath")
 
 
-def _end_of_claim(devices: Devices, device: Device) -> str:
-    """Tell what ends another node's claim. A fencing ends one of the boot, unless a third node has the disk."""
+def _end_of_claim(devices: Devices, device: Device, default: MultiAttached) -> str:
+    """Tell what ends another node's claim. A fencing helps with one of the boot, unless a third node is in the way."""
     facts, claims = devices.facts(device, ""), devices.other_nodes.claims
     if not (facts.claimed_by and claims):
         return ""
     node = min(facts.claimed_by)
     lasts = any(claims.others.get(each.lun, {}).get(node) is Claim.LASTING for each in device.resources)
-    fencing = "" if lasts or facts.seen_by != {node} else claims.fence_remedies.get(node, "")
+    is_refused_anyway = default is not MultiAttached.LEASE and facts.seen_by != {node}
+    fencing = "" if lasts or is_refused_anyway else claims.fence_remedies.get(node, "")
     retire = f"if it has left this disk for good: enforcer node retire {quote(node)}"
     return f"start {node} and its enforcerd{fencing and f'; or {fencing}'}; or, {retire}"
 
@@ -96,7 +97,8 @@ class PolicyStage:
         if decision.action is PolicyVerdict.REFUSE:
             device = request.found.device if decision.multi_attached else None
             why, remedy = (device and self._devices.others.objection(device)) or ("", "")
-            remedy = remedy or (_end_of_claim(self._devices, device) if device and by_default else "")
+            default = self._policy.now.defaults.multi_attached
+            remedy = remedy or (_end_of_claim(self._devices, device, default) if device and by_default else "")
             return request.refuse(decision.source, "; ".join(filter(None, (decision.reason, why))), remedy)
         if decision.action is PolicyVerdict.LEASE:
             return GO_ON

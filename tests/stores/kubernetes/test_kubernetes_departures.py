@@ -16,8 +16,10 @@ from test_kubernetes_watch import TTL_S, Time, in_ring_order, reads
 from enforcer.cluster.board import DoubleUse
 from enforcer.cluster.kubernetes import rebuild, ring
 from enforcer.cluster.kubernetes._departures import Departures
+from enforcer.daemon.claims.peers import has_claim_on
 from enforcer.model import node_state
 from enforcer.model.deadlines import ROUND_S
+from enforcer.model.disk_claims import Claim
 from enforcer.model.disk_content import Content
 from enforcer.model.disk_facts import ANY_LUN, Published, UnleasedUse
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
@@ -349,6 +351,25 @@ def test_a_fenced_neighbour_hides_no_other_node_that_sees_the_disk(kubernetes, t
         assert not await only_fenced()
         await fence(taker, again)
         assert await only_fenced()
+
+    play(kubernetes, scenario)
+
+
+def test_a_fencing_ends_a_claim_beside_a_live_node_unless_that_claims_the_disk_too(kubernetes, time):
+    async def scenario(c):
+        taker, dead, live = await in_ring_order(c, 3)
+        claimed = {"a": frozenset({dead.holder.node})}
+
+        async def has_ended(claims_of_live):
+            await live.store.publish(Published(frozenset("a"), claims=claims_of_live).entries(), "")
+            c.wait_for_cache("nodedisks")
+            return await departures(taker).only_fenced(claimed, counts=has_claim_on) == claimed
+
+        await dead.store.publish(Published(frozenset("a"), claims={"a": Claim.OF_BOOT}).entries(), "")
+        assert not await has_ended({})
+        await fence(taker, dead)
+        assert await has_ended({})
+        assert not await has_ended({"a": Claim.OF_BOOT})
 
     play(kubernetes, scenario)
 

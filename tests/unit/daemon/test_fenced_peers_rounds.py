@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -44,7 +45,8 @@ def test_the_store_is_asked_for_fencings_whenever_a_rule_leaves_some_use_to_the_
     async def scenario():
         classifier = SimpleNamespace(judge_again=judge_again)
         devices = SimpleNamespace(catalogue=catalogue, seen=others.seen, other_nodes=others, classifier=classifier)
-        rounds = FencedPeers(devices, SimpleNamespace(now=policy), tuple, lambda seen: asyncio.sleep(0, seen), 0)
+        select = partial(asyncio.sleep, 0)
+        rounds = FencedPeers(devices, SimpleNamespace(now=policy), tuple, select, select, 0)
         await judge_again([DISK.dev])
         for _ in range(3):
             await rounds.hear(())
