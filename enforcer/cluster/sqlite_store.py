@@ -29,7 +29,7 @@ from typing import TypeVar
 from enforcer.cluster import terms
 from enforcer.cluster.claims import Witness, check_fence, judge, refusal
 from enforcer.cluster.retiring import check_retire
-from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
+from enforcer.model.errors import EnforcerError, LeaseLost, StoreFull, StoreUnavailable
 from enforcer.model.lease import (
     Claim,
     Denied,
@@ -115,6 +115,7 @@ class SqliteStore:
         self._told: dict[ResourceId, int] = {}  # tokens that this process handed out
         self._db: sqlite3.Connection | None = None
         self._closed = False
+        self._was_full = False
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="lease-db")
 
     async def open(self) -> None:
@@ -132,6 +133,12 @@ class SqliteStore:
             self._closed = True
             await asyncio.get_running_loop().run_in_executor(self._thread, self._close)
             self._thread.shutdown(wait=False)
+
+    async def check_room(self) -> None:
+        """See CanBeFull. Only a write tells, so it is tried only after another one has failed."""
+        if self._was_full:
+            await self._write(_use_room)
+            self._was_full = False
 
     async def acquire(self, claims: frozenset[Claim], facts: Mapping[str, str], *, budget_s: float) -> Granted | Denied:
         if not claims:
@@ -334,7 +341,9 @@ class SqliteStore:
         sentence, hint = TROUBLE.get(code, (f"cannot be used: {error}", "enforcer doctor"))
         if isinstance(error, OSError):
             sentence, hint = f"cannot be opened: {error.strerror}", TROUBLE[sqlite3.SQLITE_CANTOPEN][1]
-        return StoreUnavailable(f"the lease database {self.path} {sentence}", hint=hint)
+        self._was_full |= code == sqlite3.SQLITE_FULL
+        kind = StoreFull if code == sqlite3.SQLITE_FULL else StoreUnavailable
+        return kind(f"the lease database {self.path} {sentence}", hint=hint)
 
     def _open(self) -> None:
         flags = os.O_CREAT | os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -363,6 +372,12 @@ class SqliteStore:
         if self._db is not None:
             self._db.close()
             self._db = None
+
+
+def _use_room(db: sqlite3.Connection) -> None:
+    """Write more pages than a lease needs, and leave them free."""
+    row = db.execute("insert into counter values (randomblob(32768))").lastrowid
+    db.execute("delete from counter where rowid = ?", (row,))
 
 
 def _select(db: sqlite3.Connection, where: str = "", *values: str) -> list[Lease]:

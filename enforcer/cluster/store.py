@@ -198,6 +198,14 @@ class TellsStarts(Protocol):
 
 
 @runtime_checkable
+class CanBeFull(Protocol):
+    """A store that can run out of room, and says so."""
+
+    async def check_room(self) -> None:
+        """Raises StoreFull if a new lease would not fit, or another EnforcerError if the store does not tell."""
+
+
+@runtime_checkable
 class HasPaths(Protocol):
     """A store on a disk, to which several paths may lead."""
 

@@ -6,6 +6,7 @@ from __future__ import annotations
 from enum import IntEnum
 
 REPORT_IT = 'please report it: see "Reporting a bug" in /usr/share/doc/mount-enforcer/docs/installing.md'
+REBUILD = "enforcer store rebuild"
 
 
 class Exit(IntEnum):
@@ -74,6 +75,14 @@ class StoreUnavailable(EnforcerError):
 
 class StoreStopped(StoreUnavailable):
     """The lease store went back in time. It grants nothing before it is rebuilt and this node has reported to it."""
+
+
+class ReportDue(StoreStopped):
+    """The lease store is rebuilt already, and only waits for this node's report."""
+
+
+class StoreFull(StoreUnavailable):
+    """The lease store answers reads, but has no room for another record."""
 
 
 class LeaseLost(EnforcerError):

@@ -243,6 +243,11 @@ class Etcd:
                 hint="endpoints of enforcer.toml must lead to the etcd cluster that holds the leases",
             )
 
+    async def revision(self, key: str, *, budget_s: float) -> int:
+        """The newest revision, by a plain read of any key. A full etcd of 3.4.16 refuses every transaction."""
+        answer = await self.client.call("/kv/range", {"key": _b64(key)}, budget_s=budget_s)
+        return _int(_object(answer, "header"), "revision")
+
     async def lease_grant(self, ttl_s: int, *, budget_s: float) -> tuple[int, int]:
         """A new TTL lease: its id and the seconds that etcd really grants (it has a minimum)."""
         answer = await self.client.call("/lease/grant", {"TTL": str(ttl_s)}, budget_s=budget_s)

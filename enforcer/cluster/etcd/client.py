@@ -44,7 +44,7 @@ from typing import TYPE_CHECKING, Protocol
 from enforcer.cluster.etcd.http1 import Connection, Endpoint, SpeaksHttp2
 from enforcer.cluster.etcd.members import ONLY_GRPC, Unable, unable
 from enforcer.cluster.etcd.tries import Tries
-from enforcer.model.errors import BadConfiguration, EnforcerError, StoreUnavailable
+from enforcer.model.errors import BadConfiguration, EnforcerError, StoreFull, StoreUnavailable
 from enforcer.model.side_by_side import first_answer
 
 if TYPE_CHECKING:
@@ -82,6 +82,10 @@ class EtcdUnusable(StoreUnavailable):
     """No member will serve us before somebody mends what the hint says. To ask again is of no use."""
 
 
+class EtcdFull(EtcdUnusable, StoreFull):
+    """A member has no space left. Its alarm holds for all members."""
+
+
 class _NoAnswer(Exception):
     """One member gave no answer that can be used.
 
@@ -94,11 +98,14 @@ class _NoAnswer(Exception):
     ) -> None:
         super().__init__(what)
         self.remedy, self.perhaps_done, self.late, self.lasts = remedy, perhaps_done, late, lasts
+        self.is_full = False
 
     @classmethod
     def by(cls, member: Unable) -> _NoAnswer:
         """Of a member that has not looked at the request."""
-        return cls(member.what, member.remedy, perhaps_done=False, lasts=bool(member.remedy))
+        made = cls(member.what, member.remedy, perhaps_done=False, lasts=bool(member.remedy))
+        made.is_full = member.is_full
+        return made
 
     def of(self, endpoint: Endpoint) -> _NoAnswer:
         """The same, with the member named."""
@@ -241,7 +248,7 @@ class EtcdClient:
     async def _in_turn(self, call: _Call) -> Json | None:
         """Ask one member after the other, until the call's time is over. Raises EtcdRefused, StoreUnavailable."""
         clock = asyncio.get_running_loop().time
-        useless: set[Endpoint] = set()
+        useless: dict[Endpoint, _NoAnswer] = {}
         goes_home = call.retry and self._at % len(self.endpoints) > 0 and clock() >= self._left_s + HOME_S
         if goes_home:
             self._left_s = clock()  # nobody else tries it meanwhile: it may still hang
@@ -254,10 +261,13 @@ class EtcdClient:
                 missing, goes_home = error, False
             if call.last is None or not missing.late or left >= call.per_try_s:  # the last moment is too short to tell
                 call.last = missing
+            is_full_again = missing.is_full and endpoint in useless  # each other member has had its turn
             if missing.lasts:
-                useless.add(endpoint)
-            if useless.issuperset(self.endpoints):
-                raise EtcdUnusable(f"the lease store cannot be used: {missing}", hint=missing.remedy)
+                useless[endpoint] = missing
+            if is_full_again or useless.keys() >= set(self.endpoints):
+                cause = next((each for each in useless.values() if each.is_full), missing)
+                unusable = EtcdFull if cause.is_full else EtcdUnusable
+                raise unusable(f"the lease store cannot be used: {cause}", hint=cause.remedy)
             if self.endpoints[self._at % len(self.endpoints)] is endpoint:
                 self._at, self._left_s = self._at + 1, clock()
             if missing.perhaps_done and not call.retry:

@@ -27,6 +27,12 @@ class Unable(NamedTuple):
 
     what: str
     remedy: str = ""
+    is_full: bool = False
+
+
+def make_room(revision: int | str = "REVISION") -> str:
+    """Give the commands that end a full database. Without ``--physical``, the compaction may end after the next one."""
+    return f"etcdctl compact --physical {revision}; etcdctl defrag --cluster; etcdctl alarm disarm"
 
 
 ONLY_GRPC = Unable(
@@ -45,9 +51,7 @@ _LEARNER = Unable(
 _BY_TEXT = {
     "rpc not supported for learner": _LEARNER,
     "etcdserver: not capable": Unable("it has just started"),
-    "database space exceeded": Unable(
-        "its database is full", "etcdctl compact REVISION; etcdctl defrag --cluster; etcdctl alarm disarm"
-    ),
+    "database space exceeded": Unable("its database is full", make_room(), is_full=True),
 }
 
 

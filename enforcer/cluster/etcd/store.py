@@ -83,6 +83,7 @@ from enforcer.cluster.etcd.records import (
     write_fence,
     write_lease,
 )
+from enforcer.cluster.etcd.room import EtcdRoom
 from enforcer.cluster.etcd.rosters import EtcdRosters
 from enforcer.cluster.etcd.same_cluster import SameCluster
 from enforcer.cluster.etcd.snapshots import Overview, Snapshot, Snapshots
@@ -140,6 +141,7 @@ class EtcdStore:
         self.holder, self._client = holder, client
         self._etcd = Etcd(client)
         self._layout = Layout(cluster)
+        self._room = EtcdRoom(client.inner if isinstance(client, SameCluster) else client, self._layout)
         self._copy = RecordCopy(self._etcd, self._layout)
         self._snapshots = Snapshots(self._etcd, self._layout, self._copy, ttl_s=ttl_s, node=holder.node)
         self._session, self._guarantee, self._preempts = session, guarantee, preempts
@@ -153,6 +155,10 @@ class EtcdStore:
     def joining(self) -> str:
         """See Joins."""
         return self._joining.why if self._joining is not None and not self._joining.joined else ""
+
+    async def check_room(self) -> None:
+        """See CanBeFull."""
+        await self._room.check()
 
     def rebuilder(self) -> EtcdRebuild | None:
         """See HasRebuilder."""

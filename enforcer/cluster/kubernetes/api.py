@@ -291,6 +291,9 @@ def _refusal(status: int, answer: Json, path: str) -> StoreUnavailable:
     if "custom resource definition is terminating" in said:
         hint = f"remove the finalizers of all DiskLeases, whose holders keep copies; then {APPLY}"
         return StoreUnavailable("somebody has deleted the kind DiskLease, and held leases delay that", hint=hint)
+    if "database space exceeded" in said:
+        hint = "compact and defragment the etcd of Kubernetes, and then end its alarm with etcdctl alarm disarm"
+        return StoreUnavailable(f"the API server's etcd is full: {said}", hint=hint)
     expired = "see whether the kubelet's certificate or token has expired; enforcer setup --kubernetes copies a new one"
     hints = {401: expired, 403: APPLY, 405: APPLY, 422: "enforcer doctor"}
     by_webhook = path.startswith(ROOT) and re.search("(?:calling|admission) webhook", said)

@@ -16,7 +16,8 @@ from enforcer.cluster.etcd import client as client_module
 from enforcer.cluster.etcd.api import Etcd, delete
 from enforcer.cluster.etcd.client import EtcdClient, EtcdRefused, in_order_of
 from enforcer.cluster.etcd.http1 import Endpoint
-from enforcer.model.errors import StoreUnavailable
+from enforcer.model.errors import StoreFull, StoreUnavailable
+from tools.lab.ports import free_ports
 
 
 def http(body: bytes, status: str = "200 OK") -> bytes:
@@ -108,6 +109,15 @@ def test_if_no_member_can_serve_that_is_told_at_once_with_what_to_do(answer: byt
         assert time.monotonic() - begun < LONG_S
 
     speak(talk, answer, answer)
+
+
+def test_a_full_database_is_told_although_another_member_is_down() -> None:
+    async def talk(client: EtcdClient) -> None:
+        client.change([f"http://{client.endpoints[0]}", f"http://127.0.0.1:{free_ports(1)[0]}"])
+        with pytest.raises(StoreFull):
+            await client.call("/kv/txn", {}, budget_s=LONG_S, retry=False)
+
+    speak(talk, FULL)
 
 
 def test_one_that_hangs_up_without_a_word_may_speak_grpc_alone() -> None:

@@ -15,7 +15,7 @@ from lab_waiting import LONG_S
 
 from enforcer.cluster.sqlite_store import SqliteStore
 from enforcer.cluster.view import NoCluster, Quorum, Use
-from enforcer.model.errors import StoreUnavailable
+from enforcer.model.errors import StoreFull, StoreUnavailable
 from enforcer.model.lease import Denied, Holder, Standing
 
 
@@ -125,6 +125,22 @@ def test_a_file_that_breaks_or_fills_up_later_denies(alone: Alone) -> None:
         other.execute("update lease set mode = 'XX'")
         other.commit()
         assert "cannot be used" in (await must_not_know(node, "a")).reason
+
+    play(alone, scenario)
+
+
+def test_a_file_counts_as_full_from_a_failed_write_until_it_has_room(alone: Alone) -> None:
+    async def scenario(c: Alone) -> None:
+        node = await c.boot("node-1")
+        await node.store.check_room()
+        await node.store._write(lambda db: db.execute("pragma max_page_count = 1"))
+        await must_not_know(node, *(f"lun-{n}" + "x" * 200 for n in range(100)))
+        for _ in range(2):
+            with pytest.raises(StoreFull, match="the disk is full"):
+                await node.store.check_room()
+        await node.store._write(lambda db: db.execute("pragma max_page_count = 1000"))
+        await node.store.check_room()
+        await node.must_take("a")
 
     play(alone, scenario)
 
