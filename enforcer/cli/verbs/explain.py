@@ -7,6 +7,7 @@ import contextlib
 import io
 import sys
 from argparse import Namespace
+from dataclasses import replace
 from datetime import timedelta
 
 from enforcer.audit import reader
@@ -19,7 +20,7 @@ from enforcer.cli.output import Output
 from enforcer.cli.viewer import choice, records
 from enforcer.cli.viewer._mount_points import MountPoints
 from enforcer.linux.presence import exists
-from enforcer.model.errors import EnforcerError, Exit
+from enforcer.model.errors import REBUILD, EnforcerError, Exit
 from enforcer.model.escape import for_terminal
 
 _MOST = 20  # events with one number
@@ -58,13 +59,28 @@ def run(options: Namespace, output: Output) -> int:
     for number, each in enumerate(MountPoints(logs.whole()).filled(found[::-1])):
         if number:
             output.line()
-        output.draw(*render.explanation(words.explain(each, rule_place=_rule_place(each)), each.effect))
+        explained = words.explain(each, rule_place=_rule_place(each))
+        if _is_rebuilt_since(logs, each):
+            explained = replace(explained, next_steps=("try again: the lease store has been rebuilt since",))
+        output.draw(*render.explanation(explained, each.effect))
     return Exit.OK
+
+
+def _is_rebuilt_since(logs: choice.Logs, record: Record) -> bool:
+    """Tell whether a refusal advises a rebuild that has been done. A pipe cannot be read again."""
+    if REBUILD not in record.remedy or record.when is None or _has_pipe(logs):
+        return False
+    rebuilds = reader.ALL.also(lambda each: each.kind == "store-rebuild", "store-rebuild").by_time(record.when)
+    return any(records.newest_first(choice.Logs(logs.paths), rebuilds, 1))
+
+
+def _has_pipe(logs: choice.Logs) -> bool:
+    return any(exists(path) and is_pipe(path) for path in logs.paths)
 
 
 def _with_number(logs: choice.Logs, wanted: Wanted) -> list[Record]:
     """List the events, newest first. Older versions used numbers again within a boot, so only that boot is searched."""
-    if any(exists(path) and is_pipe(path) for path in logs.paths):
+    if _has_pipe(logs):
         return list(records.newest_first(logs, wanted, _MOST))
     newest = next(records.newest_first(logs, wanted, 1), None)
     if newest is None:

@@ -6,12 +6,13 @@
 
 from __future__ import annotations
 
+import contextlib
 from argparse import Namespace
 
 from enforcer._control_client import Client
 from enforcer.audit.loose import mappings, number, text, texts
 from enforcer.cli.output import Output
-from enforcer.model.errors import Exit
+from enforcer.model.errors import EnforcerError, Exit
 
 LONGEST_S = 5000.0  # it waits for one ttl, whatever that is
 MOST_LUNS = 8
@@ -29,6 +30,8 @@ def run(options: Namespace, output: Output) -> int:
     if not options.json:
         output.line("the nodes have one ttl from the stop to report what they use ...", at_once=True)
     data = Client(options.socket, timeout=LONGEST_S).ask("store-rebuild", {"force": options.force})
+    with contextlib.suppress(EnforcerError):
+        Client(options.socket).ask("status")  # its answer waits until this node uses the store again
     if options.json:
         output.json({"schema": 1, **data})
         return Exit.OK

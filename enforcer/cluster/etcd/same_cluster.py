@@ -35,7 +35,7 @@ from enforcer.cluster.etcd.epochs import Epoch, KnownCluster, Past, Sighting, co
 from enforcer.cluster.etcd.records import Layout
 from enforcer.linux import atomic_file, file_lock
 from enforcer.model._replace import replace
-from enforcer.model.errors import EnforcerError, StoreStopped, StoreUnavailable
+from enforcer.model.errors import REBUILD, EnforcerError, ReportDue, StoreStopped, StoreUnavailable
 from enforcer.settings import membership
 
 FILE = membership.ETCD_FILE  # in state_dir: name of our cluster -> its KnownCluster
@@ -46,7 +46,6 @@ SAVE_S = 5.0
 STOP_S = 3.0  # for the write that stops the store
 LINEARIZABLE = "/kv/"  # other answers tell the revision of the member that gave them, which may lag behind
 TXN = "/kv/txn"
-REBUILD = "enforcer store rebuild"
 # The old etcd would give a moved node's disks away by its own clock, while that node renews its session in the new one.
 _TO_MOVE = "to move to a new etcd, replace its members one by one, or drain all nodes and stop the old etcd first"
 
@@ -158,7 +157,7 @@ class SameCluster:
         if self.grants and epoch.stopped:
             raise StoreStopped(f"the lease store is stopped: {epoch.stopped}", hint=REBUILD)
         if self.grants and epoch != self._resumed and epoch.revision:
-            raise StoreStopped("the lease store was rebuilt, and this node has not reported yet", hint="try again")
+            raise ReportDue("the lease store was rebuilt, and this node has not reported yet", hint="try again")
         return answer
 
     async def _learn(self, known: KnownCluster, seen: Sighting) -> Past:

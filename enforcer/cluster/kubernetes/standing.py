@@ -15,11 +15,19 @@ from enforcer.cluster.kubernetes.mark import Mark, read_mark
 from enforcer.cluster.kubernetes.own_record import OwnRecord
 from enforcer.cluster.kubernetes.records import NodeSession, StoreState
 from enforcer.cluster.kubernetes.sessions import Sessions
-from enforcer.cluster.kubernetes.stops import REBUILD, Stops
+from enforcer.cluster.kubernetes.stops import Stops
 from enforcer.cluster.session import NO_SESSION, SessionFacts
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import ROUND_S, Deadlines
-from enforcer.model.errors import LeaseLost, SessionEnded, SessionMissing, StoreStopped, StoreUnavailable
+from enforcer.model.errors import (
+    REBUILD,
+    LeaseLost,
+    ReportDue,
+    SessionEnded,
+    SessionMissing,
+    StoreStopped,
+    StoreUnavailable,
+)
 from enforcer.model.lease import Holder
 
 KEEPER = "systemctl status enforcer-keeper"
@@ -78,7 +86,7 @@ class Standing:
         if state.stopped:
             raise StoreStopped(f"the lease store is stopped: {state.stopped}", hint=REBUILD)
         if state.stop not in ("", (await self._own.read()).report.stop):
-            raise StoreStopped("the lease store was rebuilt, and this node has not reported yet", hint="try again")
+            raise ReportDue("the lease store was rebuilt, and this node has not reported yet", hint="try again")
         self.base = state.base
         return state
 

@@ -9,10 +9,10 @@ import os
 from enforcer.cluster.kubernetes.api import Api
 from enforcer.cluster.kubernetes.objects import Objects
 from enforcer.cluster.kubernetes.records import StoreState
+from enforcer.model.errors import REBUILD
 
 log = logging.getLogger(__name__)
 NAME = "store"
-REBUILD = "enforcer store rebuild"
 
 
 class Stops:

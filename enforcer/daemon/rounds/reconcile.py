@@ -17,7 +17,7 @@ from enforcer.cluster.store import Telling
 from enforcer.daemon.rounds.covered_uses import CoveredUses
 from enforcer.daemon.rounds.neighbours import Neighbours
 from enforcer.model.deadlines import ROUND_S
-from enforcer.model.errors import EnforcerError, LeaseLost, NoSession, StoreStopped, StoreUnavailable
+from enforcer.model.errors import EnforcerError, LeaseLost, NoSession, ReportDue, StoreStopped, StoreUnavailable
 from enforcer.model.lease import HeldLease
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.leases import Leases
@@ -83,8 +83,8 @@ class Reconciler:
                 await self._neighbours.recall()
             try:
                 await self._meet_the_store()
-            except StoreStopped:
-                if self._report is None or not await self._report():
+            except StoreStopped as stop:
+                if not await self._report_to(stop):
                     raise
                 await self._meet_the_store()
             if self._state.trouble:
@@ -94,13 +94,22 @@ class Reconciler:
         except (StoreUnavailable, LeaseLost) as error:
             if not self._state.trouble:
                 log.warning("the lease store: %s; no lease is granted meanwhile", error)
-            self._state.trouble, self._state.stopped = str(error), isinstance(error, StoreStopped)
+            self._state.trouble, self._state.stopped = str(error), _needs_rebuild(error)
             self._state.no_session = isinstance(error, NoSession)
             self._neighbours.publish_again()
         except EnforcerError as error:
             log.error("reconciling: %s", error)
         except Exception:
             log.exception("reconciling failed; retrying")
+
+    async def _report_to(self, stop: StoreStopped) -> bool:
+        """Tell a store that went back in time what this node uses. True if this node may use it again."""
+        if isinstance(stop, ReportDue) and self._state.stopped:
+            self._state.trouble, self._state.stopped = str(stop), False  # the rest of this round may be slow, or fail
+        try:
+            return self._report is not None and await self._report()
+        except StoreStopped as error:  # this node cannot tell its uses, which another rebuild would not change
+            raise ReportDue(str(error), hint=error.hint) if isinstance(stop, ReportDue) else error from None
 
     async def _meet_the_store(self) -> None:
         if not self._state.adopted:
@@ -125,3 +134,7 @@ class Reconciler:
         await self._neighbours.tell_uses(self._covered.used)
         for hear in self.told:
             await hear(leases)
+
+
+def _needs_rebuild(error: EnforcerError) -> bool:
+    return isinstance(error, StoreStopped) and not isinstance(error, ReportDue)

@@ -37,11 +37,16 @@ class StoreRebuild:
         self._me, self._store, self._notice = client.me, client.store, notice
         self._devices, self._leases, self._names = devices, leases, names
         self._pools = pools
+        self._awaits_rebuild = False
         self._rebuilder = client.store.rebuilder() if isinstance(client.store, HasRebuilder) else None
 
     async def report(self) -> bool:
         """See Rebuilder.report."""
-        return self._rebuilder is not None and await self._rebuilder.report(self._gather)
+        may_go_on = self._rebuilder is not None and await self._rebuilder.report(self._gather)
+        if may_go_on and self._awaits_rebuild:  # ``enforcer explain`` then advises no second one
+            self._notice("store-rebuild", "another node has rebuilt the lease store")
+        self._awaits_rebuild = not may_go_on
+        return may_go_on
 
     async def rebuild(self, request: Mapping[str, object]) -> dict[str, object]:
         """End a stop. It takes up to one ttl, and goes on if the peer goes away."""
@@ -49,6 +54,7 @@ class StoreRebuild:
             hint = "end all guarded uses, and follow the hint that enforcer status gives"
             raise EnforcerError(f"the lease store {self._store.name} cannot be rebuilt", hint=hint)
         done = await self._rebuilder.rebuild(force=request.get("force") is True)
+        self._awaits_rebuild = False
         unheard: dict[tuple[str, str], list[str]] = {}
         for lease in done.stranded:
             unheard.setdefault((lease.holder.node, lease.holder.boot_id), []).append(lease.resource.lun)
