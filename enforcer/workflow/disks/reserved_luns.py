@@ -15,6 +15,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from enforcer.linux import reserve
 from enforcer.lost._eviction import Eviction
 from enforcer.policy.lun_masks import LunMasks
 from enforcer.storage._missed_keys import MissedKeys
@@ -79,9 +80,13 @@ class ReservedLuns:
         """From now on what is registered there may be ours. Raises OSError: then nothing may be registered."""
         if lun in self._known():
             return
-        try:
+
+        def append() -> None:
             with self._file.open("a") as file:
                 file.write(f"\n{self._boot_id} {lun}\n")  # whatever was left of a line that did not fit
+
+        try:
+            reserve.draw_on(self._file, append)
         except OSError as error:
             what = f"cannot record its reservation in {self._file}: {error.strerror}"
             raise OSError(error.errno, what) from None
