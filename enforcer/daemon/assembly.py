@@ -230,6 +230,7 @@ async def put_together(
     features = together(features, Feature(status=(memory.status,), on_look=(memory.hear,), early_loops=(memory.run,)))
     pending = Pending(base.settings, files, core.session, policy_given=start.policy_given)
     features = together(features, warnings, homes, hold, cib_wiring.wire(cib, view), room_wiring.wire(base))
+    features = together(features, health_wiring.wire_store_room(base.store))
     features = together(features, Feature(findings=(lambda: cib.found, *([comparer.findings] if comparer else []))))
     features = together(features, standby_wiring.wire(base, core, outdated.watch, accept))
     features = together(features, Feature(status=(pending.status,), loops=(files.run,)))
@@ -279,7 +280,7 @@ async def put_together(
 def _control(base: Base, features: Feature) -> Control:
     return Control(
         base.run_dir / "control.sock",
-        reading=features.reading,
+        reading={name: base.store_state.up_to_date(verb) for name, verb in features.reading.items()},
         acting=features.acting,
         for_peer=features.for_peer,
         audit=base.recorder.log,

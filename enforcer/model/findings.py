@@ -198,14 +198,14 @@ CODES: dict[str, Code] = {
         "or, if the other nodes have the same [store]: enforcer store confirm",
         published=False,
     ),
+    "store-full": _critical(
+        Verdict.BUT, "the store is full: new uses are refused", "make room in the store", published=False
+    ),
     "no-session": _critical(
         Verdict.BUT, "this node has no session: new uses are refused", "journalctl -u enforcer-keeper", published=False
     ),
     "store-unreachable": _critical(
         Verdict.BUT, "the store is unreachable: new uses are refused", "enforcer doctor", published=False
-    ),
-    "store-full": _critical(
-        Verdict.BUT, "the store is full: new uses are refused", "make room in the store", published=False
     ),
     "run-full": _critical(Verdict.BUT, "/run is full", "remove files from /run, or enlarge it"),
     "joining": _warning(

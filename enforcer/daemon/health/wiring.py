@@ -10,13 +10,14 @@ from dataclasses import dataclass
 
 from enforcer._next_boot.check import Site
 from enforcer.cluster._certificates import of_files
-from enforcer.cluster.store import TellsNearby
+from enforcer.cluster.store import CanBeFull, LeaseStore, TellsNearby
 from enforcer.daemon.control import Answer, Verb
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
 from enforcer.daemon.health._forecast import Forecast
 from enforcer.daemon.health.coverage import Coverage
 from enforcer.daemon.health.report import Report
+from enforcer.daemon.health.store_room import StoreRoom
 from enforcer.daemon.health.unreserved import Unreserved
 from enforcer.daemon.health.verbs import HealthVerbs, _Blockers, _Places
 from enforcer.model.findings import Finding
@@ -54,6 +55,14 @@ def wire_warnings(base: Base, core: Core, store: Callable[[], Store]) -> Warning
     return Warnings(
         look=forecast.look, findings=(lambda: forecast.found, endpoints.findings), loops=(forecast.run, watch)
     )
+
+
+def wire_store_room(store: LeaseStore) -> Feature:
+    """Watch a store that can be full."""
+    if not isinstance(store, CanBeFull):
+        return Feature()
+    room = StoreRoom(store, store.name)
+    return Feature(findings=(room.findings,), on_verdict=(room.hear,), loops=(room.run,))
 
 
 def make_report(
