@@ -411,6 +411,12 @@ int BPF_PROG(gate_file_ioctl, struct file *file, unsigned int cmd, unsigned long
 		return 0; /* switched off by the administrator */
 	if (cuts_map(arg))
 		return 0; /* it leads to no sector, and must not wait for a daemon that hangs */
+	if (is_self()) {
+		t = this_task_made();
+		if (t)
+			t->carrier_arg = arg;
+		return 0; /* the daemon reloads an idle volume.  If it were killed while it waits for itself, it would never end */
+	}
 	a = new_ask(ENF_OP_FILE_IOCTL);
 	if (!a)
 		return bounded(unanswered_table()); /* no room to ask: the guard judges each disk that a new map opens */

@@ -154,6 +154,7 @@ class Device:
     used_by_mount: bool = False  # the use of ``in_use`` is a mount
     used_read_only: bool = False  # and that mount cannot write
     late: bool = False  # it has a problem because a disk or a filesystem has not answered yet
+    error_table: bool = False  # the old map of a volume, which the daemon has made fail all I/O
 
     @property
     def path(self) -> str:

@@ -30,7 +30,9 @@ DM_TABLE_LOAD = 0xC138FD09
 DM_DEV_STATUS = 0xC138FD07
 #: _IOWR(0xfd, 12, struct dm_ioctl): the live table, with DM_STATUS_TABLE_FLAG as text of its parameters.
 DM_TABLE_STATUS, _STATUS_TABLE = 0xC138FD0C, 1 << 4
-_BUFFER_FULL, _QUERY_INACTIVE = 1 << 8, 1 << 12
+#: _IOWR(0xfd, 6, struct dm_ioctl): without the flag to suspend, it makes the loaded table live.
+DM_DEV_SUSPEND = 0xC138FD06
+_READ_ONLY, _SUSPENDED, _BUFFER_FULL, _SKIP_LOCKFS, _QUERY_INACTIVE = 1 << 0, 1 << 1, 1 << 8, 1 << 10, 1 << 12
 
 #: Longest table and most targets that are looked at. A longer table is an error, so it is refused, not passed
 #: over.
@@ -70,6 +72,15 @@ class DmTable:
     uuid: str  # escaped
     dev: DevNum | None
     targets: tuple[DmTarget, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class DmState:
+    """What DM_DEV_STATUS tells of a map."""
+
+    opens: int  # by whomever
+    suspended: bool
+    read_only: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -241,13 +252,39 @@ def _targets(mapper: OpenDisk, dev: DevNum, flags: int) -> tuple[DmTarget, ...]:
 
 def open_count(disks: DiskAccess, dev: DevNum) -> int:
     """How many times a map is open, by whomever. Raises OSError if there is no such map."""
+    return state_of(disks, dev).opens
+
+
+def state_of(disks: DiskAccess, dev: DevNum) -> DmState:
+    """Ask for the state of a map. Raises OSError if there is no such map."""
     number = _number(dev)
     request = bytearray(_HEADER.pack(4, 0, 0, _DM_IOCTL_BYTES, _DM_IOCTL_BYTES, 0, 0, 0, 0, 0, number, b"", b""))
     request += bytes(_DM_IOCTL_BYTES - len(request))
     with disks.device_mapper() as mapper:
         mapper.ioctl(DM_DEV_STATUS, request)
-    count: int = _HEADER.unpack_from(request)[6]
-    return count
+    opens, flags = _HEADER.unpack_from(request)[6:8]
+    return DmState(opens, bool(flags & _SUSPENDED), bool(flags & _READ_ONLY))
+
+
+def replace_table(disks: DiskAccess, table: DmTable, *, read_only: bool) -> None:
+    """Load a table and make it live. Raises OSError.
+
+    The map is named by its uuid, because another map may get its number. One call suspends it, swaps the tables and
+    resumes it (do_resume in drivers/md/dm-ioctl.c), so a caller that dies leaves no suspended map.
+    """
+    specs = b""
+    for target in table.targets:
+        params = target.params + bytes(8 - len(target.params) % 8)
+        specs += _SPEC.pack(target.start, target.length, 0, _SPEC.size + len(params), target.type.encode()) + params
+    with disks.device_mapper() as mapper:
+        mapper.ioctl(DM_TABLE_LOAD, _request(table.uuid, _READ_ONLY * read_only, len(table.targets), specs))
+        mapper.ioctl(DM_DEV_SUSPEND, _request(table.uuid, _SKIP_LOCKFS, 0, b""))
+
+
+def _request(uuid: str, flags: int, count: int, data: bytes) -> bytearray:
+    size = _DM_IOCTL_BYTES + len(data)
+    header = _HEADER.pack(4, 0, 0, size, _DM_IOCTL_BYTES, count, 0, flags, 0, 0, 0, b"", unquote_to_bytes(uuid))
+    return bytearray(header.ljust(_DM_IOCTL_BYTES, b"\0") + data)
 
 
 def place(targets: tuple[DmTarget, ...]) -> tuple[int, int] | None:

@@ -47,7 +47,7 @@ from enforcer.model.volumes import is_volume
 from enforcer.storage import dmtable, hardware, names, sysfs
 from enforcer.storage.disk_names import DiskNames
 from enforcer.storage.lvm import tables
-from enforcer.storage.lvm.maps import VolumeMaps
+from enforcer.storage.lvm.maps import VolumeMaps, on_disks
 from enforcer.storage.map_memory import MapMemory
 from enforcer.storage.stack import (
     Kind,
@@ -96,6 +96,7 @@ class _Found(NamedTuple):
     transports: frozenset[str] = frozenset({UNKNOWN_TRANSPORT})  # as in ``Device``
     missing: str = ""  # says which disk below has vanished. Unlike ``problem``, a mirror does not inherit it
     late: bool = False  # as in ``Device``
+    error_table: bool = False  # as in ``Device``
 
 
 @dataclass(slots=True)
@@ -263,6 +264,7 @@ class Identities:
             transports=found.transports,
             lacks_disk=bool(found.missing) and not found.problem,
             late=found.late,
+            error_table=found.error_table,
         )
 
     def _resolve(self, dev: DevNum, walk: _Walk, above: tuple[DevNum, ...]) -> _Found:
@@ -342,11 +344,15 @@ def _placed(found: _Found, layer: Layer, lower: list[_Found], maps: VolumeMaps) 
     everywhere = (*found.resources, *found.former, *_by_hardware(found))
     targets: tuple[dmtable.DmTarget, ...] = ()
     if disks and maps.leased_alone(layer.dm_name, layer.dm_uuid, everywhere):
-        targets = maps.targets(layer.dev, {disk.layer.dev for disk in disks if disk.layer})
+        both = maps.targets(layer.dev)
+        found = found._replace(error_table=tables.fails_all(both))
+        targets = on_disks(both, {disk.layer.dev for disk in disks if disk.layer})
         table = tables.stretches(targets)
         for disk in disks:
             assert disk.layer is not None and disk.start is not None
             there = tables.extents_on(table, disk.layer.dev, (disk.start, _sectors(disk.layer) if table is None else 0))
+            if found.error_table:  # a lease without extents would cover all sectors, and this one is no volume's
+                there = ((disk.start, 1),)
             below += [(resource, there) for resource in disk.resources | disk.former]
     extents: dict[ResourceId, Extents] = {}
     for resource, there in below:

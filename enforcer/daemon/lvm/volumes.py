@@ -12,6 +12,7 @@ from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.judge import VolumeStages
 from enforcer.workflow.requests.volume_changes import VolumeChanges
+from enforcer.workflow.requests.volume_reloads import VolumeReloads
 from enforcer.workflow.requests.volume_tables import VolumeTables
 from enforcer.workflow.requests.volume_uses import VolumeUses
 from enforcer.workflow.volumes.handovers import Handovers
@@ -44,11 +45,12 @@ class Volumes:
         tables = VolumeTables(self._parts, agreement, HiddenParts(self._client, self._parts))
         changes = VolumeChanges(programs, self._parts, agreement)
         uses = VolumeUses(self._me, self._parts, agreement, self._client)
-        return VolumeStages(tables.recognise, tables.judge, changes.judge, uses.judge)
+        reloads = VolumeReloads(self._parts.old_maps, self._parts.idle_maps)
+        return VolumeStages(tables.recognise, tables.judge, changes.judge, uses.judge, reloads.judge)
 
     async def run(self) -> None:
         """For ever."""
         try:
-            await asyncio.gather(self._parts.upkeep.run(), self.old_maps.run())
+            await asyncio.gather(self._parts.upkeep.run(), self.old_maps.run(), self._parts.idle_maps.run())
         finally:
             self.handovers.close()

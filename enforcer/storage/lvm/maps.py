@@ -30,14 +30,18 @@ class VolumeMaps:
         group = (names.lvm_names(name) or (name,))[0]
         return names.lvm_uuid(uuid) is not None and not self.leased_whole(group, disks)
 
-    def targets(self, dev: DevNum, disks: Container[DevNum]) -> tuple[DmTarget, ...]:
-        """The targets of a map that lie on these disks. The loaded table counts too: it goes live without a request.
+    def targets(self, dev: DevNum) -> tuple[DmTarget, ...]:
+        """List the targets of a map. The loaded table counts too: it goes live without a request.
 
         The two are read in the order in which a table passes through them. Raises OSError if there is no such map.
         """
-        both = dmtable.all_targets(self.disks, dev)
-        return tuple(
-            target
-            for target in both
-            if any(lower.dev in disks for lower in dmtable.lower_devices(dmtable.DmTable("", "", dev, (target,))))
-        )
+        return dmtable.all_targets(self.disks, dev)
+
+
+def on_disks(targets: Iterable[DmTarget], disks: Container[DevNum]) -> tuple[DmTarget, ...]:
+    """Select the targets that lie on these disks."""
+    return tuple(
+        target
+        for target in targets
+        if any(lower.dev in disks for lower in dmtable.lower_devices(dmtable.DmTable("", "", None, (target,))))
+    )

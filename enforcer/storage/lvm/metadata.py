@@ -56,6 +56,7 @@ class Volume:
     kind: str  # type of its first segment: striped, thin-pool, raid1 ...
     segments: tuple[Segment, ...]
     made_of: frozenset[str]  # names of other volumes
+    striped_only: bool = False  # each of its segments is linear or striped, and right on disks
 
     def disks(self) -> set[str]:
         """The UUIDs of the disks that it lies right on."""
@@ -73,6 +74,10 @@ class Group:
     volumes: Mapping[str, Volume]  # by name
     by_uuid: Mapping[str, Volume]
     in_snapshots: frozenset[str]  # names: origins and stores of thick snapshots, external origins of thin ones
+
+    def is_plain(self, volume: Volume) -> bool:
+        """Tell whether a volume is linear or striped, and outside any snapshot or move."""
+        return volume.visible and volume.striped_only and volume.name not in self.in_snapshots
 
     def parts(self, volume: Volume) -> list[Volume]:
         """The volume, and all that it is made of."""
@@ -168,7 +173,9 @@ def _volume(
     others = frozenset(each for part in parts for each in _named(part) if each not in disks)
     origins = frozenset(part["external_origin"].strip('"') for part in parts if "external_origin" in part)
     visible = '"VISIBLE"' in body["status"] and _kind(parts[0]) != "snapshot"
-    return Volume(name, _uuid(body), visible, _kind(parts[0]), tuple(segments), others), origins
+    on_disks = len(segments) == len(parts) and all(uuid for segment in segments for uuid, _ in segment.areas)
+    striped_only = on_disks and all(_kind(part) in ("striped", "linear") for part in parts)
+    return Volume(name, _uuid(body), visible, _kind(parts[0]), tuple(segments), others, striped_only), origins
 
 
 def _kind(segment: Section) -> str:

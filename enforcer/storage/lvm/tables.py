@@ -16,7 +16,7 @@ from enforcer.model.extents import Extents, union
 from enforcer.model.resource import Device, DevNum
 from enforcer.model.volumes import volume_name
 from enforcer.storage.dmtable import DmTarget, split_args
-from enforcer.storage.lvm.metadata import Group, Segment
+from enforcer.storage.lvm.metadata import Group, Segment, Volume
 from enforcer.storage.names import LvmUuid, lvm_names
 
 _NOWHERE = frozenset({"error", "zero"})
@@ -57,6 +57,36 @@ def is_internal(device: Device) -> bool:
 def writes_by_itself(targets: Iterable[DmTarget]) -> bool:
     """False if the map only passes on what somebody writes to it."""
     return any(target.type not in _PASSIVE for target in targets)
+
+
+def fails_all(targets: Sequence[DmTarget]) -> bool:
+    """Tell whether this is an error table."""
+    return {target.type for target in targets} == {"error"}
+
+
+def targets_for(volume: Volume, disks: Mapping[str, DevNum]) -> tuple[DmTarget, ...]:
+    """Build the table of a plain volume. ``disks``: the device of each UUID."""
+    targets = []
+    for each in volume.segments:
+        areas = " ".join(f"{disks[uuid]} {first}" for uuid, first in each.areas)
+        kind, params = ("striped", f"{each.stripes} {each.chunk} {areas}") if each.chunk else ("linear", areas)
+        targets.append(DmTarget(each.start, each.length, kind, params.encode()))
+    return tuple(targets)
+
+
+def error_targets(table: Sequence[Stretch]) -> tuple[DmTarget, ...]:
+    """Build an error table of the same size, on the same disks.
+
+    Since Linux 6.7, an error target may name a device, which the map then holds (drivers/md/dm-target.c). So the map
+    keeps its resources and its rule, also for the next daemon, and whoever wants to use it must still ask.
+    """
+    targets, at = [], 0
+    for each in table:
+        length = each.length // len(each.areas)
+        for dev, _ in each.areas:
+            targets.append(DmTarget(at, length, "error", f"{dev} 0".encode()))
+            at += length
+    return tuple(targets)
 
 
 def stretches(targets: Iterable[DmTarget], paths: Mapping[bytes, DevNum] | None = None) -> Stretches:

@@ -35,6 +35,10 @@ async def _no_replay(_lease: Stage, _request: Request) -> None:
     return GO_ON
 
 
+async def _once(judge: Callable[[Request], Awaitable[Verdict]], request: Request) -> Verdict:
+    return await judge(request)
+
+
 @dataclass(frozen=True, slots=True)
 class VolumeStages:
     """The stages for LVM. Without them, every group is leased whole."""
@@ -43,6 +47,8 @@ class VolumeStages:
     load: Stage = _go_on
     change: Stage = _go_on
     use: Stage = _go_on
+    # It is given all stages, and begins anew when it has reloaded a map.
+    reload: Callable[[Callable[[Request], Awaitable[Verdict]], Request], Awaitable[Verdict]] = _once
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +93,7 @@ class Judge:
         self._early = early
         self._outdated = outdated
         self._compared_disks = compared_disks
+        self._with_reloads = volumes.reload
 
         async def lease(request: Request) -> Verdict:
             return await volumes.use(request) or await agreement.reach(request)
@@ -184,13 +191,13 @@ class Judge:
     async def _last_verdict(self, request: Request) -> Verdict:
         """Begin anew if a refused disk turns out to be only a copy of another node's."""
         for _ in range(_MOST_COPIES):
-            verdict = await self._first_verdict(request)
+            verdict = await self._with_reloads(self._first_verdict, request)
             if verdict.effect is not Effect.REFUSE:
                 return verdict
             if refusal := await self._compared_disks.unless_copy(request, verdict):
                 return refusal
             request.forget_found()
-        return await self._first_verdict(request)
+        return await self._with_reloads(self._first_verdict, request)
 
     async def _first_verdict(self, request: Request) -> Verdict:
         steps = request.steps

@@ -38,6 +38,7 @@ _TOLD = sum(abi.AskFlag) - abi.AskFlag.DENIED
 # A reader's permit is none for a writer, and one under a lease is none when that has gone.
 _OF_THE_CALL = abi.AskFlag.READ_ONLY | abi.AskFlag.EXCLUSIVE | abi.AskFlag.LEASED
 Objection = Callable[[], Awaitable[Denied | None]]
+MapCheck = Callable[[tuple[Device, ...]], Awaitable[Denied | None]]
 
 
 @dataclass(slots=True, unsafe_hash=True)  # not frozen: a frozen one is slower to make, and callers wait
@@ -144,6 +145,7 @@ class Request:
     # What the stages write, in their order.
     deadline_ns: int = field(default=0, init=False)  # boot clock
     found: Found = field(init=False)
+    check_maps: MapCheck | None = field(default=None, init=False)  # also objects to a map that a reload would change
     prepared: bool = field(default=False, init=False)  # a rule has steps for it
     unfinished: bool = field(default=False, init=False)  # an enforcing rule awaits its steps, or a new lease
     workload: Workload | None = field(default=None, init=False)  # its pods and their claim

@@ -118,7 +118,7 @@ class Resolver:
             await asyncio.sleep(_AGAIN_S)  # no event tells, and no thread of this request waits
             (device,) = await self._devices.find([dev])
         found = replace(found, dev=dev, device=device, problem=device.problem)
-        if request.kind is not UseKind.MOUNT or device.problem:
+        if request.kind is not UseKind.MOUNT or device.problem or device.error_table:
             return found
         try:
             beside = await self._disks.ask(SUPERBLOCKS, dev, partial(self._companions, entry, dev))

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from enforcer.kernel import abi
@@ -22,7 +23,7 @@ from enforcer.workflow.disks.use_counts import running
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.helper_volumes import HelperVolumes
-from enforcer.workflow.requests.request import GO_ON, Request
+from enforcer.workflow.requests.request import GO_ON, Objection, Request
 from enforcer.workflow.requests.volume_words import all_live, of_restore
 from enforcer.workflow.volumes.guest_wishes import OwnWishes
 from enforcer.workflow.volumes.handovers import RESERVED, UNRESERVE
@@ -56,6 +57,36 @@ async def is_leaving(request: Request, refusal: Verdict) -> bool:
     return all(passing) and boot_ns() - request.entry.asked_ns < LEAVING_NS
 
 
+class _OldMap(Exception):
+    """Ends the wait for a lease that is only in the way of an old map."""
+
+    def __init__(self, denied: Denied) -> None:
+        super().__init__(denied.reason)
+        self.denied = denied
+
+
+def _by_sectors(device: Device, refusal: Verdict) -> bool:
+    """Tell whether another volume is in the way. Then this map may be at fault, and not the other node's."""
+    return any(not any(map(held.lease.resource.meets, device.resources)) for held in refusal.blocking)
+
+
+def _unless_old(
+    goes_soon: Callable[[Verdict], Awaitable[bool]], device: Device, check: Objection
+) -> Callable[[Verdict], Awaitable[bool]]:
+    """Compare the map once before its caller waits for another volume, so that time is left for a reload."""
+    compared = False
+
+    async def waits(refusal: Verdict) -> bool:
+        nonlocal compared
+        if not compared and _by_sectors(device, refusal):
+            compared = True
+            if denied := await check():
+                raise _OldMap(denied)
+        return await goes_soon(refusal)
+
+    return waits
+
+
 class VolumeUses:
     """Takes the lease of a volume, and compares its map with its group before anybody can write."""
 
@@ -72,7 +103,7 @@ class VolumeUses:
         opens = request.entry.op is abi.Op.FILE_OPEN and request.kind is UseKind.WRITE_OPEN
         if device is None or not (opens or lies_on_volumes(device)):
             return GO_ON
-        check = partial(parts.old_maps.against_use, (device, *request.found.others))
+        check = partial(request.check_maps or parts.old_maps.against_use, (device, *request.found.others))
         request.want = replace(request.want, check=check)
         request.for_process = request.kind is UseKind.DM_LOAD
         try:
@@ -81,9 +112,11 @@ class VolumeUses:
             if is_admitted:
                 request.want, request.for_process = replace(request.want, handover=handover), True
             goes_soon = partial(self._moves_here, request, {}) if opens else partial(is_leaving, request)
-            verdict = await self._agreement.reach(request, goes_soon)
+            verdict = await self._agreement.reach(request, _unless_old(goes_soon, device, check))
             if self._helpers and verdict.effect is Effect.PERMIT and request.want.handover and not is_admitted:
                 verdict = await self._helpers.lease(request) or verdict
+        except _OldMap as old_map:
+            verdict = vetoed(request, old_map.denied)
         finally:
             parts.upkeep.start(parts.wishes.end(request.number))
             if request.for_process:
@@ -92,8 +125,7 @@ class VolumeUses:
             parts.double_writes.begin(device.resources)
         if opens and (verdict.blocking or verdict.source is Source.VETO) and request.caller.exe.endswith(LIBVIRT):
             return replace(verdict, errno=errno.EROFS)
-        by_sectors = any(not any(map(held.lease.resource.meets, device.resources)) for held in verdict.blocking)
-        old = await check() if by_sectors else None  # then this map is at fault, not the other node's
+        old = await check() if _by_sectors(device, verdict) else None
         return vetoed(request, old) if old else await self._for_guest(request, device, verdict)
 
     def _is_admitted(self, request: Request, device: Device) -> bool:

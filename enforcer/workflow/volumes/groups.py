@@ -40,6 +40,11 @@ class Seen:
     states: tuple[Group, ...]  # the committed one, then the next one if a command is at work; none without a group
     disks: Mapping[DevNum, str]  # those that this node has -> UUID, "" without a label
 
+    @property
+    def complete(self) -> bool:
+        """Whether there is a group, and each of its disks was read."""
+        return bool(self.states) and self.states[0].disks <= set(self.disks.values())
+
 
 @dataclass(frozen=True, slots=True)
 class _Disk:
@@ -100,6 +105,27 @@ class Groups:
             g for d in read.values() for g in d.texts.values() if g.uuid == newest.uuid and g.seqno > newest.seqno
         }
         return Seen((newest, *coming), {dev: d.uuid for dev, d in read.items() if dev in asked or d.uuid in wanted})
+
+    async def with_uuid(self, uuid: str, beside: DevNum) -> Seen | None:
+        """Find a group that has left this disk. All disks are read for that. A copy is not taken for its origin."""
+        await self.search()
+        for dev, disk in list(self._last.items()):
+            if any(group.uuid == uuid for group in disk.committed) and self._is_copy(dev) is self._is_copy(beside):
+                return await self.on([dev])
+        return None
+
+    async def are_unique(self, disks: Mapping[DevNum, str]) -> bool:
+        """Tell whether no other LUN has the UUID of one of these disks, but for copies that a rule calls so."""
+        await self.search()
+        known = self._devices.known
+        return not any(
+            other.uuid == uuid
+            and known[twin].device.resources != known[dev].device.resources
+            and self._is_copy(twin) is self._is_copy(dev)
+            for dev, uuid in disks.items()
+            for twin, other in self._last.items()
+            if dev in known and twin in known
+        )
 
     async def named(self, name: str) -> Seen | None:
         """The group with this name. All disks are read for that."""

@@ -11,8 +11,9 @@ from enforcer.model.extents import Extents, union
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.volumes import VOLUME, inside
 from enforcer.storage import names
-from enforcer.storage.dmtable import DmTable
+from enforcer.storage.dmtable import DmTable, DmTarget
 from enforcer.storage.lvm import tables
+from enforcer.storage.lvm.maps import on_disks
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +24,23 @@ class VolumeTable:
     uuid: names.LvmUuid
     stretches: tables.Stretches
     disks: tuple[DevNum, ...]
+    two_tables: bool = False  # one is loaded beside the live one, and ``stretches`` has both
+
+    @classmethod
+    def of(cls, name: str, uuid: names.LvmUuid, both: Sequence[DmTarget], disks: tuple[DevNum, ...]) -> VolumeTable:
+        """Describe a map by the targets of its loaded table and of its live one."""
+        two_tables = sum(target.start == 0 for target in both) > 1
+        return cls(name, uuid, tables.stretches(on_disks(both, disks)), disks, two_tables)
+
+    @property
+    def name(self) -> str:
+        """GROUP/VOLUME, as the map is called."""
+        return "/".join((names.lvm_names(self.map_name) or (self.map_name,))[:2])
+
+    @property
+    def volume(self) -> str:
+        """The same without the group."""
+        return self.name.rpartition("/")[2]
 
 
 @dataclass(frozen=True, slots=True)

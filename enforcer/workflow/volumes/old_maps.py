@@ -11,8 +11,9 @@ import asyncio
 import contextlib
 import logging
 import operator
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Container, Hashable, Iterable, Mapping
 from shlex import quote
+from typing import NamedTuple
 
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
@@ -21,13 +22,14 @@ from enforcer.model.resource import Device, DevNum
 from enforcer.model.volumes import lies_on_volumes
 from enforcer.storage import names, parttable
 from enforcer.storage.lvm import tables
-from enforcer.storage.lvm.maps import VolumeMaps
+from enforcer.storage.lvm.maps import VolumeMaps, on_disks
 from enforcer.storage.lvm.metadata import Volume
 from enforcer.storage.stack import read_layer
 from enforcer.workflow.disks.catalogue import KnownDevices
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.portions import in_portions
+from enforcer.workflow.volumes.comparison import fits, is_behind
 from enforcer.workflow.volumes.groups import Groups, Seen
 from enforcer.workflow.volumes.loads import VolumeTable
 
@@ -35,6 +37,21 @@ log = logging.getLogger(__name__)
 EVERY_S = 5.0
 COMMAND_NS = 2_000_000_000  # for so long, the activations of one command share one read of the group
 MARK = "lvm-metadata"  # as the veto in the audit log
+
+
+class Behind(NamedTuple):
+    """A map that should get another table, and the look at its group that says so."""
+
+    table: VolumeTable
+    seen: Seen
+
+
+class _Compared(NamedTuple):
+    """The maps on some disks, and what they were compared with."""
+
+    seen: Seen
+    old: dict[DevNum, str]
+    behind: dict[DevNum, Behind]
 
 
 class OldMaps:
@@ -55,13 +72,17 @@ class OldMaps:
         self._tables: dict[DevNum, tuple[Device | None, VolumeTable | None]] = {}  # and at which look it was so
         self._known: tuple[Known, ...] | None = None  # the devices, when all tables were last read
         self._on: dict[tuple[DevNum, ...], dict[DevNum, VolumeTable]] = {}  # the tables, by their disks
-        self._compared: dict[tuple[DevNum, ...], tuple[Seen, dict[DevNum, str]]] = {}  # with what, and the old maps
+        self._compared: dict[tuple[DevNum, ...], _Compared] = {}
         self._told, self._looking = set[str](), asyncio.Lock()
         self._last: tuple[Hashable, int, Seen] = None, 0, Seen((), {})  # for whom a group was read last, and when
         self.names = frozenset[str]()
+        self.on_look: Callable[[Mapping[DevNum, Behind]], None] = lambda _: None
 
-    async def against_use(self, devices: Iterable[Device]) -> Denied | None:
-        """Why one of these devices, or a volume below them, must not be written to."""
+    async def against_use(self, devices: Iterable[Device], exact: Container[DevNum] = ()) -> Denied | None:
+        """Why one of these devices, or a volume below them, must not be written to.
+
+        The maps in ``exact`` must not even be behind their group, as that of a volume is which has grown.
+        """
         known = self._devices.known
         for dev in dict.fromkeys(dev for device in devices for dev in (device.dev, *device.below)):
             if dev in known and not lies_on_volumes(known[dev].device):
@@ -72,35 +93,37 @@ class OldMaps:
             except (OSError, EnforcerError) as error:
                 return Denied(Standing.UNKNOWN, f"the table of {dev} cannot be read: {error}", remedy="try again")
             self._tables[dev] = found, table  # only for the regular look: each use reads the table anew
-            if table is not None and (denied := await self.against_table(table)):
+            if table is not None and (denied := await self.against_table(table, exact=dev in exact)):
                 return denied
         return None
 
-    async def against_table(self, table: VolumeTable, command: Hashable = None) -> Denied | None:
+    async def against_table(
+        self, table: VolumeTable, command: Hashable = None, *, exact: bool = False
+    ) -> Denied | None:
         """Why the table is not what the group says.
 
         ``command`` names who activates the volume. That takes no lease, and the first use compares anew. So the group
         as it was read for the same command is enough to permit it. A refusal always goes by the disks.
         """
         read_for, read_ns, seen = self._last
-        if command is not None and command == read_for and boot_ns() - read_ns < COMMAND_NS and _fits(table, seen):
+        if command is not None and command == read_for and boot_ns() - read_ns < COMMAND_NS and fits(table, seen):
             return None
         try:
             seen = await self._groups.on(table.disks)
             self._last = command, boot_ns(), seen
         except (OSError, EnforcerError) as error:
-            why = f"the map of {_name(table)} cannot be compared with its group: {error}"
+            why = f"the map of {table.name} cannot be compared with its group: {error}"
             remedy = "vgck; see the kernel's log for its disks"
             return Denied(Standing.UNKNOWN, why, remedy=remedy, veto=MARK, unread=True)
-        if _fits(table, seen):
+        if fits(table, seen) and not (exact and is_behind(table, seen)):
             return None
         group = seen.states[0] if seen.states and seen.states[0].uuid == table.uuid.vg else None
         volume = group.by_uuid.get(table.uuid.lv) if group else None
         remedy = f"dmsetup remove {quote(table.map_name)}"
-        if group and volume and not tables.became_part(_volume(table), table.uuid, group):
+        if group and volume and not tables.became_part(table.volume, table.uuid, group):
             updates = self._partition_updates(seen, group.tied_to([volume]))
             remedy = "; ".join([*updates, f"lvchange --refresh {group.name}/{volume.name}"])
-        return Denied(Standing.UNKNOWN, f"the map of {_name(table)} is older than its group", remedy=remedy, veto=MARK)
+        return Denied(Standing.UNKNOWN, f"the map of {table.name} is older than its group", remedy=remedy, veto=MARK)
 
     def _partition_updates(self, seen: Seen, volumes: Iterable[Volume]) -> list[str]:
         """List the commands for partitions that have grown elsewhere. No map can reach beyond their old ends here."""
@@ -130,6 +153,7 @@ class OldMaps:
     async def _look(self) -> None:
         await self._follow_maps()
         seen, old, used = dict[DevNum, Seen](), set[str](), set[str]()
+        behind = dict[DevNum, Behind]()
         async for disks in in_portions(self._on):
             if not seen.keys() >= set(disks):
                 try:
@@ -138,10 +162,12 @@ class OldMaps:
                     now = Seen((), {})
                 seen.update(dict.fromkeys((*disks, *now.disks), now))
             if (now := seen[disks[0]]).disks:
-                found = await self._old_on(disks, now)
+                _, found, there = await self._compare(disks, now)
+                behind.update(there)
                 old.update(found.values())
                 used.update([found[dev] async for dev in in_portions(found) if self._uses.permitted(dev)])
         self._on_groups(seen.values())
+        self.on_look(behind)
         used &= self.names  # for a moment it is so while LVM changes a volume here
         for name in sorted(used - self._told):
             way = f"vgcfgrestore --file FILE {name.partition('/')[0]}, or copy its data before the use ends"
@@ -150,19 +176,25 @@ class OldMaps:
             self._notice("alarm", said)
         self.names, self._told = frozenset(old), used
 
-    async def _old_on(self, disks: tuple[DevNum, ...], seen: Seen) -> dict[DevNum, str]:
-        """Name the old maps on these disks. They are compared again only if a map or the group has changed."""
-        if disks not in self._compared or self._compared[disks][0] != seen:
-            maps = in_portions(self._on[disks].items())
-            self._compared[disks] = seen, {dev: _name(table) async for dev, table in maps if not _fits(table, seen)}
-        return self._compared[disks][1]
+    async def _compare(self, disks: tuple[DevNum, ...], seen: Seen) -> _Compared:
+        """Compare the maps on these disks again, if one of them or the group has changed."""
+        if disks not in self._compared or self._compared[disks].seen != seen:
+            found = _Compared(seen, {}, {})
+            async for dev, table in in_portions(self._on[disks].items()):
+                if not (fitting := fits(table, seen)):
+                    found.old[dev] = table.name
+                if not fitting or is_behind(table, seen):
+                    found.behind[dev] = Behind(table, seen)
+            self._compared[disks] = found
+        return self._compared[disks]
 
     async def _follow_maps(self) -> None:
         """Read the table of each map that was looked at since. Every uevent of a map leads to such a look."""
         known = tuple(self._devices.known.values())
         if self._known is not None and len(known) == len(self._known) and all(map(operator.is_, known, self._known)):
             return
-        found = {k.device.dev: k.found for k in known if k.guarding.guarded and lies_on_volumes(k.device)}
+        watched = (k for k in known if k.guarding.guarded or k.device.error_table)
+        found = {k.device.dev: k.found for k in watched if lies_on_volumes(k.device)}
         self._tables = await asyncio.to_thread(self._read_tables, found) if found else {}
         self._known = known if len(self._tables) == len(found) else None  # what could not be read is tried again
         self._on, self._compared = {}, {}
@@ -187,21 +219,7 @@ class OldMaps:
         disks = tuple(known.device.dev for known in lower if known is not None and known.device.start is not None)
         if uuid is None or not disks:
             return None
-        return VolumeTable(layer.dm_name, uuid, tables.stretches(self._maps.targets(dev, disks)), disks)
-
-
-def _fits(table: VolumeTable, seen: Seen) -> bool:
-    disks = {dev: seen.disks.get(dev) or "no label" for dev in table.disks}
-    return any(
-        tables.fits(table.stretches, table.uuid, disks, group)
-        and not tables.became_part(_volume(table), table.uuid, group)
-        for group in seen.states
-    )
-
-
-def _volume(table: VolumeTable) -> str:
-    return _name(table).rpartition("/")[2]
-
-
-def _name(table: VolumeTable) -> str:
-    return "/".join((names.lvm_names(table.map_name) or (table.map_name,))[:2])
+        targets = self._maps.targets(dev)
+        if not on_disks(targets, disks) and not tables.fails_all(targets):
+            return None  # it is just leaving its disks
+        return VolumeTable.of(layer.dm_name, uuid, targets, disks)

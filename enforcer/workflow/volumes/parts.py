@@ -13,6 +13,7 @@ from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.volumes.double_writes import DoubleWrites
 from enforcer.workflow.volumes.groups import Groups, Seen
+from enforcer.workflow.volumes.idle_maps import IdleMaps
 from enforcer.workflow.volumes.needs import Needs
 from enforcer.workflow.volumes.old_maps import OldMaps
 from enforcer.workflow.volumes.upkeep import Upkeep
@@ -36,6 +37,7 @@ class VolumeParts:
         self.wishes = Wishes(client)
         self.upkeep = Upkeep(devices, leases)
         self.old_maps = OldMaps(devices, maps, self.groups, leases.uses, notice, on_groups)
+        self.idle_maps = IdleMaps(devices, leases, maps.disks, self.groups, self.old_maps)
         self.needs = Needs(client, devices, self.groups)
         self.double_writes = DoubleWrites(client.me, devices, leases, self.wishes, WriteCounts(maps.disks.root))
 

@@ -42,7 +42,7 @@ CALLS = {
     system._Search.run.__code__: "searches",
     OldMaps._table.__code__: "tables",
     groups.Groups.on.__code__: "groups",
-    old_maps._fits.__code__: "comparisons",
+    old_maps.fits.__code__: "comparisons",
 }
 
 

@@ -53,12 +53,12 @@ def test_a_mounted_volume_is_never_without_its_lease_and_the_disk_is_reported(gr
     vg.works(one, "vgextend -q vg $B")
     both_report(cluster)
     assert_leased_ahead(vg, cluster, one, "pvmove -i1 -n x $A $B")
-    assert "older than its group" in vg.refused(two, MOUNT)
+    assert "node-1" in vg.refused(two, MOUNT)
     vg.works(one, "vgreduce -q vg $A")
     assert_leased_ahead(vg, cluster, one, "lvextend -qL +4M vg/x")
     vg.works(two, "pvscan -q --cache && lvchange --refresh vg/x")
     assert "node-1" in vg.refused(two, MOUNT)
-    both_report(cluster)  # until the refresh, node-2's map lay on a disk that had left the group
+    both_report(cluster)
 
     vg.works(one, "umount /run/m")
     vg.works(two, MOUNT)

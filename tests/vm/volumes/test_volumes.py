@@ -98,6 +98,7 @@ def test_a_command_that_was_refused_once_stays_refused(vg, cluster, one, two):
 @pytest.mark.ci
 def test_an_old_map_is_not_written_through(vg, cluster, one, two):
     vg.make("gone", "x", "origin")
+    reader = one.spawn("exec sleep 900 3</dev/vg/gone 4</dev/vg/x 5</dev/vg/origin")  # so the maps stay as they are
     vg.works(two, "lvremove -qy vg/gone && pvmove -qi0 -n x $A $B && lvcreate -qy -L 16M -n z vg $A")
     vg.works(two, "lvcreate -qs -L 2M -n snap vg/origin && lvchange -an vg/origin")
     vg.wait_free()
@@ -114,6 +115,7 @@ def test_an_old_map_is_not_written_through(vg, cluster, one, two):
         return {v["name"] for v in cluster.ask(two, "group", name="vg")["volumes"] if v["old_on"] == ["node-1"]}
 
     pace.until(30, lambda: old() == {"gone", "x", "origin"}, "node-2 does not learn which maps are old")
+    assert reader.runs_after(0)
     vg.works(one, "lvchange --refresh vg/x && mount /dev/vg/x /run/m")
 
 
@@ -220,6 +222,7 @@ def test_what_was_active_and_mounted_before_the_gate_takes_only_its_volume(vg, c
 
 def test_an_old_map_that_was_in_use_before_the_gate_is_a_conflict_on_both_nodes(vg, cluster, one, two):
     vg.make("x")
+    one.spawn("exec sleep 900 3</dev/mapper/vg-x")  # so the map stays as it is
     vg.works(two, "lvremove -qy vg/x && lvcreate -qy -L 8M -n z vg $A")
     vg.works(two, "mkfs.ext4 -qF /dev/vg/z && mount /dev/vg/z /run/m")
     vg.works(one, GATE_DOWN)
