@@ -63,6 +63,14 @@ def test_an_old_map_stays_closed_under_a_lease_that_was_here_before(vg, late):
     run(scenario())
 
 
+def test_an_old_map_does_not_wait_for_the_volume_that_has_its_sectors_now(vg):
+    vg.court.rules(replace(SAN, wait_s=1.0))
+    vg.node.store.hold(resource("z"), extents=((100, 10),))
+    vg.written["x"] = 300, 10
+    assert "older than its group" in run(vg.open(X)).reason
+    assert len(vg.node.store.facts) <= 2, "once before the reload, and once after it has failed"
+
+
 def test_a_table_that_has_become_old_while_it_waited_for_its_lease_is_refused(vg):
     async def undone(_call):
         vg.written["x"] = 100, 10
