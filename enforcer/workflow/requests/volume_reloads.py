@@ -45,7 +45,7 @@ class VolumeReloads:
                 break
             for dev in maps if exact else ():
                 request_clock.step(("the reload of {}", dev))
-                await self._idle_maps.before_use(dev, request_clock.left_s() / 3)  # the stages need time too
+                await self._idle_maps.before_use(dev, request_clock.left_s() * 2 / 3)  # the stages need time too
             if not await self._idle_maps.reloaded_since(reloads, maps):
                 if not (exact and objections):
                     break

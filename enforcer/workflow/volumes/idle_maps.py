@@ -24,7 +24,7 @@ from enforcer.model.resource import Device, DevNum
 from enforcer.model.volumes import lies_on_volumes
 from enforcer.storage import caches, dmtable, names
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.storage.dmtable import DmTable, DmTarget
+from enforcer.storage.dmtable import DmState, DmTable, DmTarget
 from enforcer.storage.lvm import locks, tables
 from enforcer.storage.lvm.metadata import Volume
 from enforcer.storage.stack import read_layer
@@ -89,11 +89,12 @@ class IdleMaps:
         return any(self._last_reload.get(dev, 0) > reloads for dev in devices)
 
     async def before_use(self, dev: DevNum, within_s: float) -> None:
-        """Reload a map for its first use, if that can be done. udev and LVM get some time to finish."""
+        """Reload a map for its first use, if that can be done. udev and LVM get half of the time to finish."""
+        until_ns = boot_ns() + within_s * 1e9 / 2
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(within_s):
                 while not self._is_used(dev):
-                    if await self._follow(dev, for_use=True) is not _Outcome.BUSY:
+                    if await self._follow(dev, for_use=True) is not _Outcome.BUSY or boot_ns() > until_ns:
                         return
                     await asyncio.sleep(_POLL_S)
 
@@ -136,12 +137,15 @@ class IdleMaps:
     async def _follow(self, dev: DevNum, *, for_use: bool) -> _Outcome:
         """Give one map the table that it should have. The group is read after the map, so it is not the older one."""
         try:
-            found, state = await asyncio.to_thread(lambda: (self._read(dev), dmtable.state_of(self._disks, dev)))
+            found = await asyncio.to_thread(self._read, dev)
             if found is None:
                 return _Outcome.KEPT
+            state = await asyncio.to_thread(self._state_between_commands, found)
             if state.suspended or (state.opens and not for_use):
                 return _Outcome.BUSY
             seen = await self._whole_group(found.table)
+        except BlockingIOError:
+            return _Outcome.BUSY
         except (OSError, EnforcerError) as error:
             log.warning("the map %s could not be compared with its group: %s", dev, error)
             return _Outcome.FAILED
@@ -175,6 +179,11 @@ class IdleMaps:
             return None
         return _Map(dev, layer.dm_uuid, both, live, VolumeTable.of(layer.dm_name, uuid, both, layer.below))
 
+    def _state_between_commands(self, found: _Map) -> DmState:
+        """Raises BlockingIOError while a command changes the group, which spares the read of that; OSError."""
+        with locks.no_command_changes(self._disks.root, found.table.group):
+            return dmtable.state_of(self._disks, found.dev)
+
     async def _whole_group(self, table: VolumeTable) -> Seen | None:
         """Read the group of a map, or what has replaced it on the map's disks. None if a part is missing."""
         seen = await self._groups.on(table.disks)
@@ -207,7 +216,7 @@ class IdleMaps:
             return _Outcome.FAILED
         if dev in self._switching:
             return _Outcome.BUSY
-        group = seen.states[0].name if seen.states else found.table.name.partition("/")[0]
+        group = seen.states[0].name if seen.states else found.table.group
 
         async def switch() -> _Outcome:
             try:

@@ -38,6 +38,11 @@ class VolumeTable:
         return "/".join((names.lvm_names(self.map_name) or (self.map_name,))[:2])
 
     @property
+    def group(self) -> str:
+        """The same without the volume."""
+        return self.name.partition("/")[0]
+
+    @property
     def volume(self) -> str:
         """The same without the group."""
         return self.name.rpartition("/")[2]
