@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from enforcer.model.resource import ResourceId
+from enforcer.policy.lun_masks import further_names
 from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.storage.write_counts import WriteCounts
 from enforcer.workflow.disks.devices import Devices
@@ -43,8 +44,7 @@ class VolumeParts:
 
     def reserved(self, resource: ResourceId) -> bool:
         """True if the settings want whoever leases this to reserve it at the storage, under any of its names."""
-        names = {
-            resource,
-            *(r for device in self.devices.exactly(resource) for r in (*device.resources, *device.former)),
-        }
-        return any(not r.path and self.maps.reserved(r.lun) for r in names)
+        devices = self.devices.exactly(resource)
+        known = {resource, *(r for device in devices for r in (*device.resources, *device.former))}
+        names = {r.lun for r in known if not r.path}.union(*map(further_names, devices))
+        return any(map(self.maps.reserved, names))
