@@ -11,7 +11,7 @@ from enforcer.model.findings import Finding, finding, ranked, some
 from enforcer.model.obstacles import Cause, Obstacle
 from enforcer.model.resource import ResourceId
 
-_MOST_PUBLISHED, _MOST_CHARS, _MOST_CAUSES = 40, 400, 2
+_MOST_PUBLISHED, _MOST_CHARS = 40, 400
 _WORDS: Mapping[str, str] = {
     Cause.POLICY: "its policy refuses the use",
     Cause.OUTDATED: "it has an outdated stack there",
@@ -23,7 +23,7 @@ _WORDS: Mapping[str, str] = {
 }
 #: With these findings, a holder says itself why a lease lacks its takeover: for one LUN, or for all.
 _OF_LUN = ("no-takeover", "reservation-missing", "lun-not-reserved")
-_OF_ALL = ("revoker-down", "daemon-audit", "policy-audit", "partly-audit")
+_OF_ALL = ("revoker-down", "daemon-audit", "policy-audit")
 
 
 def _in_status(status: Mapping[str, object]) -> list[Obstacle]:
@@ -43,26 +43,22 @@ def _of_standby(obstacle: Obstacle) -> Finding:
 
 
 def of_peer(node: str, obstacles: Iterable[Obstacle]) -> Iterator[Finding]:
-    """Yield the findings that another node has for its obstacles, one for each holder and cause."""
-    groups: dict[tuple[str, str], list[Obstacle]] = {}
-    for each in obstacles:
-        groups.setdefault((each.holder, each.cause), []).append(each)
-    for first, *more in groups.values():
-        said = f"it could not take over {some([x.disk for x in (first, *more)])} from {first.holder}"
-        yield finding("cannot-take-over", first.resource, f"{said}: {_why(first, {})}", _remedy(node, first))
+    """Yield the findings that another node has for its obstacles, one for each holder."""
+    for holder, found in _by_holder(obstacles).items():
+        said = f"if {holder} failed, it could not take over {_disks_and_why(found, {})}"
+        yield finding("cannot-take-over", found[0].resource, said, _remedy(node, found[0]))
 
 
 def to_publish(status: Mapping[str, object], accept: Sequence[str]) -> tuple[Obstacle, ...]:
-    """Choose the obstacles that are not accepted. The holders take turns, because a store may drop the last ones."""
+    """Choose the obstacles that are not accepted, with words for the first one of each holder.
+
+    The holders take turns, because a store may drop the last ones.
+    """
     obstacles = _in_status(status)
     accepted = {each.subject for each in ranked(map(_of_standby, obstacles), accept) if each.accepted}
-    by_holder: dict[str, list[Obstacle]] = {}
-    worded = set[tuple[str, str]]()
-    for each in (each for each in obstacles if each.resource not in accepted):
-        is_repeated = (each.holder, each.cause) in worded
-        worded.add((each.holder, each.cause))
-        by_holder.setdefault(each.holder, []).append(each._replace(why="", remedy="") if is_repeated else each)
-    return tuple(filter(None, chain.from_iterable(zip_longest(*by_holder.values()))))[:_MOST_PUBLISHED]
+    by_holder = _by_holder(each for each in obstacles if each.resource not in accepted)
+    rows = ((first, *(each._replace(why="", remedy="") for each in more)) for first, *more in by_holder.values())
+    return tuple(filter(None, chain.from_iterable(zip_longest(*rows))))[:_MOST_PUBLISHED]
 
 
 def of_holder(
@@ -70,14 +66,21 @@ def of_holder(
 ) -> Iterator[Finding]:
     """Yield one finding for each node that has obstacles to this node's disks. ``own``: its other findings."""
     for node, obstacles in standbys:
-        by_cause: dict[str, list[Obstacle]] = {}
-        for each in (each for each in obstacles if not _is_explained(each, own)):
-            by_cause.setdefault(each.cause, []).append(each)
-        if groups := [*by_cause.values()][:_MOST_CAUSES]:
-            disks = [each.resource for group in by_cause.values() for each in group]
-            said = "; nor ".join(f"{some([x.disk for x in group])}: {_why(group[0], status)}" for group in groups)
-            remedy = "; ".join(dict.fromkeys(_remedy(node, group[0]) for group in groups))
-            yield finding("standby-not-ready", node, f"{node} could not take over {said}", remedy, dict.fromkeys(disks))
+        if found := [each for each in obstacles if not _is_explained(each, own)]:
+            said = f"{node} could not take over {_disks_and_why(found, status)}"
+            yield finding("standby-not-ready", node, said, _remedy(node, found[0]), (each.resource for each in found))
+
+
+def _by_holder(obstacles: Iterable[Obstacle]) -> dict[str, list[Obstacle]]:
+    found: dict[str, list[Obstacle]] = {}
+    for each in obstacles:
+        found.setdefault(each.holder, []).append(each)
+    return found
+
+
+def _disks_and_why(obstacles: Sequence[Obstacle], status: Mapping[str, object]) -> str:
+    first, *more = obstacles
+    return f"{first.disk}: {_why(first, status)}" + (f"; nor {some([each.disk for each in more])}" if more else "")
 
 
 def _remedy(node: str, obstacle: Obstacle) -> str:

@@ -9,6 +9,8 @@ from lab_site import TTL_S, ask, check, edit_settings, end, hold, leases, restar
 from enforcer.cli import headline
 from enforcer.daemon.standby.readiness import Readiness
 from enforcer.health import peers
+from enforcer.policy.rules import RULE_USES
+from enforcer.workflow.reservations.fitness import Fitness
 from tools.simulation import runs
 from tools.simulation._quiet import settle
 from tools.simulation.conditions import Fault
@@ -118,6 +120,61 @@ def test_a_rule_against_mounts_counts_only_if_the_holder_mounts_whatever_took_th
         assert codes(site.nodes[0]) == expected
 
     check(story)
+
+
+@pytest.mark.parametrize(
+    ("exception", "expected"),
+    [
+        ('mode = "enforce"\nmatch.subject.comm = "mount"', []),
+        ('mode = "enforce"\nmatch.subject.comm = "backup"', ["standby-not-ready"]),
+        ('mode = "off"\nmatch.subject.exe = "/usr/bin/backup"', ["standby-not-ready"]),
+    ],
+)
+def test_an_exception_for_another_caller_hides_no_refusal_of_everybody(exception, expected):
+    def story(site):
+        first = f'[[rule]]\nid = "but"\non = ["mount"]\nmatch.device = "wwn-*"\n{exception}\n'
+        add_rule(site.nodes[1], first + RULE.format("mount", ""))
+        use = hold(site, "mount")
+        sleep(NEWS_S)
+        assert codes(site.nodes[0]) == expected
+        end(use)
+        assert works(site, "mount", 1) == (not expected)
+
+    check(story)
+
+
+def test_a_trial_on_one_lun_hides_no_missing_takeover_of_another():
+    def story(site):
+        trial = f'[[rule]]\nid = "trial"\non = {list(map(str, RULE_USES))}\nmode = "audit"\n'
+        for node in site.nodes:
+            add_rule(node, f'{trial}match.device = "{site.luns[1].name}"\n')
+        edit_settings(site.nodes[0], 'cut = "3s"', "")
+        restart(site)
+        sleep(10)
+        hold(site, "mount")
+        sleep(NEWS_S)
+        assert codes(site.nodes[0]) == ["partly-audit", "standby-not-ready"]
+
+    check(story, takeover="cut")
+
+
+def test_changes_of_other_devices_make_the_standby_ask_the_storage_no_more(monkeypatch):
+    asked, against = [], Fitness.against
+    monkeypatch.setattr(Fitness, "against", lambda *args, **more: asked.append(1) or against(*args, **more))
+
+    def story(site):
+        hold(site, "mount")
+        sleep(15)
+        before, block = len(asked), site.nodes[1].boot.kernel.block
+        for _ in range(2):
+            disk = block.disks()[1]
+            block.remove(disk)
+            sleep(6)
+            block.restore(disk)
+            sleep(6)
+        assert len(asked) == before == 2, "once by each node"
+
+    check(story, takeover="reserve")
 
 
 def test_the_check_of_a_healthy_standby_changes_nothing_and_finds_a_later_fault_within_ten_minutes():

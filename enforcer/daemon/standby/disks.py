@@ -91,10 +91,10 @@ class StackDisks:
             return None
         return f"it has no live path on {self._node}", f"repair the paths from {self._node} to the storage"
 
-    def _is_reachable(self, disks: Iterable[DevNum], ways: Iterable[Device]) -> bool:
-        """A disk that is offline fails I/O, and a map or a namespace without a path may queue it."""
+    def _is_reachable(self, disks: Sequence[DevNum], ways: Iterable[Device]) -> bool:
+        """A disk that is offline fails I/O, and a map or a namespace without a path may queue it. DRBD has no disks."""
         with contextlib.suppress(sysfs.Unreadable):
-            if not any(paths.runs(f"{sysfs.link_of(self._disks.root, dev)}/device") for dev in disks):
+            if disks and not any(paths.runs(f"{sysfs.link_of(self._disks.root, dev)}/device") for dev in disks):
                 return False
         return any(paths.no_path(self._disks, device.dev) is None for device in ways)
 

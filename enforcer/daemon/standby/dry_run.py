@@ -24,6 +24,7 @@ from enforcer.workflow.requests.policy_stage import PolicyStage
 from enforcer.workflow.requests.request import Entry, Request, Stage
 
 _OPS = {UseKind.MOUNT: Op.SB_MOUNT, UseKind.DM_LOAD: Op.FILE_IOCTL}
+_Widen = Callable[[Match], Match]
 _SWAPON = next(number for number, name in SYSCALLS.items() if name == "swapon")
 
 
@@ -33,6 +34,7 @@ class _Use(NamedTuple):
     kind: UseKind
     fstype: str = ""
     target: str = ""
+    caller: Caller | None = None  # None if it is not known, and then any will do
     is_guess: bool = False
 
 
@@ -50,7 +52,7 @@ class DryRun:
         self._node, self._devices, self._policy = node, devices, policy
         self._outdated, self._mounts_of = outdated, mounts_of
         self._policy_of_stages = policy.now
-        self._stages: dict[bool, PolicyStage] = {}  # by whether the use is a guess
+        self._stages: dict[_Widen, PolicyStage] = {}
 
     async def obstacle(self, lease: Lease, ways: Sequence[Device]) -> Obstacle | None:
         """Judge the holder's use of a resource on each way to it. One way that works is enough."""
@@ -76,7 +78,7 @@ class DryRun:
 
     async def _refusal(self, device: Device, use: _Use) -> tuple[Cause, str, str] | None:
         request, node = _request(device, use), self._node
-        if verdict := await self._policy_stage(is_guess=use.is_guess).decide(request):
+        if verdict := await self._policy_stage(use).decide(request):
             is_refused = verdict.effect is Effect.REFUSE
             return (Cause.POLICY, f"on {node}, {verdict.reason}", self._remedy(verdict)) if is_refused else None
         if request.decision.mode is RuleMode.AUDIT:
@@ -95,14 +97,19 @@ class DryRun:
             return f"on {self._node}: {refusal.remedy or 'enforcer doctor'}"
         return f"add a rule for it {reload}"
 
-    def _policy_stage(self, *, is_guess: bool) -> PolicyStage:
+    def _policy_stage(self, use: _Use) -> PolicyStage:
         policy = self._policy.now
         if policy is not self._policy_of_stages:
             self._policy_of_stages, self._stages = policy, {}
-        if is_guess not in self._stages:
-            lenient = _at_best(policy, _any_mount if is_guess else _any_caller)
-            self._stages[is_guess] = PolicyStage(CurrentPolicy(lenient), self._devices)
-        return self._stages[is_guess]
+        widen = _any_mount if use.is_guess else _any_executable if use.caller else _any_caller
+        if widen not in self._stages:
+            self._stages[widen] = PolicyStage(CurrentPolicy(_at_best(policy, widen)), self._devices)
+        return self._stages[widen]
+
+
+def _any_executable(match: Match) -> Match:
+    """A lease names all of its caller but that."""
+    return replace(match, subject=replace(match.subject, exe=None))
 
 
 def _any_caller(match: Match) -> Match:
@@ -115,22 +122,25 @@ def _any_mount(match: Match) -> Match:
     return replace(match, subject=ANYBODY, fstype=(), target=()) if is_for_disks else match
 
 
-def _at_best(policy: Policy, widen: Callable[[Match], Match]) -> Policy:
-    """Ignore some conditions of the rules in favour of the use: a rule that needs them to refuse it is left out."""
-    widened = ((rule, widen(rule.match)) for rule in policy.rules)
-    rules = tuple(
-        rule if match == rule.match else replace(rule, match=match)
-        for rule, match in widened
-        if match == rule.match or rule.verdict is not RuleVerdict.REFUSE
-    )
-    return policy if rules == policy.rules else replace(policy, rules=rules)
+def _at_best(policy: Policy, widen: _Widen) -> Policy:
+    """Widen the rules that may grant the use its lease. Leave out the others, if they are for some callers or uses."""
+    rules = []
+    for rule in policy.rules:
+        match = widen(rule.match)
+        if rule.verdict is not RuleVerdict.REFUSE and rule.mode is not RuleMode.OFF:
+            rules.append(rule if match == rule.match else replace(rule, match=match))
+        elif match == rule.match and match.subject.empty:
+            rules.append(rule)
+    return policy if tuple(rules) == policy.rules else replace(policy, rules=tuple(rules))
 
 
 def _use_of(lease: Lease, device: Device) -> _Use:
     if lease.resource not in device.resources:
         return _Use(UseKind.DM_LOAD)  # the volume is not active here
-    with contextlib.suppress(ValueError):
-        return _Use(UseKind(lease.facts.get("kind", "")), lease.facts.get("fstype", ""), lease.facts.get("target", ""))
+    facts = lease.facts
+    with contextlib.suppress(KeyError, ValueError):
+        caller = Caller(0, 0, int(facts["uid"]), facts["comm"], cgroup="/", unit=facts.get("unit", ""))
+        return _Use(UseKind(facts["kind"]), facts.get("fstype", ""), facts.get("target", ""), caller)
     return _Use(UseKind.MOUNT, is_guess=True)
 
 
@@ -155,6 +165,6 @@ def _request(device: Device, use: _Use) -> Request:
         source=b"",
         target=use.target.encode(errors="replace"),
     )
-    request = Request(entry, 0, 0, Caller(0, 0, 0, ""), None)
+    request = Request(entry, 0, 0, use.caller or Caller(0, 0, 0, ""), None)
     request.found = replace(request.found, device=device, problem=device.problem)
     return request

@@ -15,7 +15,7 @@ from enforcer.daemon.standby.disks import StackDisks, ways_to
 from enforcer.daemon.standby.dry_run import DryRun
 from enforcer.daemon.standby.holder_mounts import HolderMounts
 from enforcer.daemon.standby.stacks import HeldStack, held_by_others
-from enforcer.daemon.standby.takeovers import Takeovers
+from enforcer.daemon.standby.takeovers import EVERY_NS, Takeovers
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.lease import HeldLease
@@ -24,7 +24,6 @@ from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.portions import in_portions
 
 log = logging.getLogger(__name__)
-_EVERY_NS = 600 * SECOND_NS
 _FOUND_NS = 30 * SECOND_NS  # until an obstacle is checked again: no event tells that a path is back
 _SOON_NS = 3 * SECOND_NS  # the next round, unless that was hurried
 
@@ -68,31 +67,31 @@ class Readiness:
         while True:
             await self._wake.wait()
             self._wake.clear()
-            try:
-                await self._check_due()
-            except Exception:
-                log.exception("cannot check whether this node could take over the disks of others")
-                self._next_ns = boot_ns() + _EVERY_NS
+            await self._check_due()
 
     async def _check_due(self) -> None:
         stacks = await asyncio.to_thread(held_by_others, self._leases, self._node)
         now_ns, made_of = boot_ns(), self._made_of()
-        latest_ns = now_ns + (_EVERY_NS if made_of == self._checked_with else 0)
+        latest_ns = now_ns + (EVERY_NS if made_of == self._checked_with else 0)
         self._checked_with = made_of
         self._due_ns = {x: min(self._due_ns[x], latest_ns) if x in self._due_ns else now_ns + _SOON_NS for x in stacks}
         self._suspected.intersection_update(stacks)
         self._found = {stack: self._found[stack] for stack in stacks if stack in self._found}
-        self._takeovers.forget()
+        self._takeovers.forget_old()
         self._mounts.forget()
         async for stack in in_portions(x for x in stacks if self._due_ns[x] <= now_ns):
-            self._note(stack, await self._check(stack))
+            try:
+                self._note(stack, await self._check(stack))
+            except Exception:  # a check only informs, so it must not end the daemon
+                log.exception("cannot check whether this node could take over %s", stack.leases[0].resource)
+                self._note(stack, None)
         self._next_ns = min(self._due_ns.values(), default=0)
 
     def _note(self, stack: HeldStack, obstacle: Obstacle | None) -> None:
         if obstacle is None:
             self._suspected.discard(stack)
             self._found.pop(stack, None)
-            self._due_ns[stack] = (boot_ns() // _EVERY_NS + 1) * _EVERY_NS  # all at once, for one question to a LUN
+            self._due_ns[stack] = (boot_ns() // EVERY_NS + 1) * EVERY_NS  # all at once, for one question to a LUN
         elif stack in self._suspected:
             self._found[stack] = obstacle
             self._due_ns[stack] = (boot_ns() // _FOUND_NS + 1) * _FOUND_NS

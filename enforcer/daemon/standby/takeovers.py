@@ -5,6 +5,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from enforcer.model.clock import boot_ns
+from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.errors import EnforcerError
 from enforcer.model.findings import finding, ranked
 from enforcer.model.lease import Guarantee, Lease
@@ -21,6 +23,8 @@ from enforcer.workflow.reservations.lease_reservations import Reservations
 from enforcer.workflow.reservations.lun_ports import LunPorts
 from enforcer.workflow.reservations.membership import Membership
 
+EVERY_NS = 600 * SECOND_NS  # between two checks of a disk that has no obstacle
+_UNFIT_NS = 2 * SECOND_NS  # so that the next check asks again
 _RESTART = "enforcer drain && systemctl restart enforcer-keeper enforcerd"
 
 
@@ -40,11 +44,11 @@ class Takeovers:
         self._devices, self._disks = devices, disks
         self._reserved, self._reservations = reserved, reservations
         self._node = reservations.me.node
-        self._unfit: dict[tuple[str, bool], str] = {}  # hundreds of volumes lie on one LUN
+        self._answers: dict[tuple[object, ...], tuple[str, int]] = {}  # of the storage, and until when each counts
 
-    def forget(self) -> None:
-        """Ask the storage again from now on."""
-        self._unfit.clear()
+    def forget_old(self) -> None:
+        """Call this before each series of checks. Within one, hundreds of volumes on a LUN share an answer."""
+        self._answers = {key: answer for key, answer in self._answers.items() if boot_ns() < answer[1]}
 
     async def obstacle(self, lease: Lease) -> Obstacle | None:
         """Tell why the disk would stay leased after its holder's death, although a setting should free it."""
@@ -65,11 +69,13 @@ class Takeovers:
         node, holder = self._node, lease.holder.node
         if not self._is_named(lease):
             why = f"{holder} has reserved it, but reservation in [lost] on {node} does not name it"
-            return Cause.EVICTION, why, f"add it there, then on {node}: {_RESTART}"
-        key = lease.resource.lun, bool(lease.resource.path)
-        if key not in self._unfit:
-            self._unfit[key] = await self._against_eviction(*key)
-        why = self._unfit[key]
+            return Cause.EVICTION, why, f"add it there; then, when it suits you, on {node}: {_RESTART}"
+        lun, shared = lease.resource.lun, bool(lease.resource.path)
+        key = lun, shared, *(each.dev for each in self._devices.beside_volumes(lun))
+        if key not in self._answers:
+            why = await self._against_eviction(lun, shared)
+            self._answers[key] = why, boot_ns() + _UNFIT_NS if why else (boot_ns() // EVERY_NS + 1) * EVERY_NS
+        why = self._answers[key][0]
         remedy = f"correct that on {node}; to check it there: enforcer doctor"
         return (Cause.EVICTION, f"{node} could not evict {holder}: {why}", remedy) if why else None
 
@@ -90,13 +96,13 @@ class Takeovers:
         lost, agents = self._settings.lost, self._settings.fencing.nodes
         if lease.guarantee is not Guarantee.NONE:
             return None
-        again = f"then on {holder}, when it suits you: {_RESTART}, and use it again"
+        again = f"then, when it suits you, unmount it there, and run: {_RESTART}"
         if self._is_named(lease):
             why = f"reservation in [lost] on {node} names it, but {holder} has not reserved it"
-            return Cause.RESERVATION, why, f"add it to reservation in [lost] on {holder} too, {again}"
+            return Cause.RESERVATION, why, f"add it to reservation in [lost] on {holder}; {again}"
         if lost.cut_s or lost.watchdog:
-            why = f"[lost] on {node} has self-fencing, but the lease of {holder} promises none"
-            remedy = f"give {holder} a cut that works for this disk, or a watchdog, in [lost], {again}"
+            why = f"{node} counts on self-fencing, but the lease of {holder} promises none"
+            remedy = f"correct cut, watchdog or hypervisor_pauses in [lost] on {holder}; {again}"
             return Cause.SELF_FENCING, why, remedy
         if (
             agents
