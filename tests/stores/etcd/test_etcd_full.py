@@ -29,10 +29,10 @@ def etcd(tmp_path) -> Iterator[Secured]:
     made.server.kill()
 
 
-def fill(etcd: Secured, size: int = 100_000) -> None:
+def fill(etcd: Secured) -> None:
     with pytest.raises(AssertionError, match="database space exceeded"):
-        for _ in range(10_000):
-            etcd.ask("/kv/put", {"key": b64("/another-program"), "value": b64("x" * size)})
+        for _ in range(1000):
+            etcd.ask("/kv/put", {"key": b64("/another-program"), "value": b64("x" * 100_000)})
 
 
 def as_root(etcd: Secured, commands: str) -> None:
@@ -56,10 +56,12 @@ def test_it_is_known_without_a_write_of_ours_and_until_there_is_room(etcd):
         fill(etcd)
         with pytest.raises(StoreFull):
             await room.check()
-        for size in (4000, 0):  # until not even the smallest write fits
-            as_root(etcd, "etcdctl alarm disarm")
-            fill(etcd, size)
         as_root(etcd, "etcdctl alarm disarm")
+        await access.close()
+        etcd.server.process.terminate()
+        etcd.server.process.wait()
+        etcd.server.command += (f"--quota-backend-bytes={1 << 19}",)  # so that not even the smallest write fits
+        etcd.server.start()
         with pytest.raises(StoreFull) as full:
             await room.check()
         as_root(etcd, commands_in(full.value.hint))
@@ -71,8 +73,11 @@ def test_it_is_known_without_a_write_of_ours_and_until_there_is_room(etcd):
 
 def test_it_is_known_where_only_root_gets_the_status(etcd):
     class Strict(EtcdAccess):
+        """Gets etcd's refusal for a foreign key in the place of the status."""
+
         async def call(self, path, body, **more):
-            return await super().call("/auth/user/list" if path == "/maintenance/status" else path, body, **more)
+            is_status = path == "/maintenance/status"
+            return await super().call(*(("/kv/range", {"key": b64("/")}) if is_status else (path, body)), **more)
 
     async def scenario():
         access = Strict(etcd.store)
