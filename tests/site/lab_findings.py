@@ -100,6 +100,11 @@ WORDED = (
         f"{LUN} (sdb) has no rule, but Pacemaker uses it for db: any node can write to it unasked",
     ),
     ("lun-without-rule", f"{LUN} has no rule, and node-2 can see it too: uses are refused"),
+    (
+        "reservation-without-lun",
+        f"reservation in [lost] has mpatha, which reserves nothing, because it is no WWN; on this node it means {LUN}",
+    ),
+    ("store-full", "etcd's database is full, so no node gets a new lease"),
     ("rule-without-disk", f"10-site.toml:4: rule db names {LUN}, which no node sees"),
     (
         "reservation-left",
