@@ -38,8 +38,6 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from types import MappingProxyType
-from typing import NamedTuple
 
 from enforcer.model.extents import Extents, union
 from enforcer.model.resource import OTHER_TRANSPORT, UNKNOWN_TRANSPORT, Device, DevNum, ResourceId
@@ -49,6 +47,7 @@ from enforcer.storage.disk_names import DiskNames
 from enforcer.storage.lvm import tables
 from enforcer.storage.lvm.maps import VolumeMaps, on_disks
 from enforcer.storage.map_memory import MapMemory
+from enforcer.storage.resolved import Resolved
 from enforcer.storage.stack import (
     Kind,
     Layer,
@@ -72,39 +71,12 @@ _RAID_LEG = re.compile(r"_rimage_\d+$")  # LVM reserves this name: lvmraid(7)
 Generation = tuple[str, str] | None
 
 
-class _Found(NamedTuple):
-    """One device, resolved with everything below it. A frozen dataclass takes much longer to make and to copy."""
-
-    layer: Layer | None
-    resources: frozenset[ResourceId] = frozenset()
-    below: tuple[DevNum, ...] = ()
-    serials: tuple[str, ...] = ()
-    also: tuple[str, ...] = ()
-    attached_by: str = hardware.LOCAL
-    problem: str = ""
-    named_by: str = ""
-    unidentified: str = ""
-    former: frozenset[ResourceId] = frozenset()  # the same resources by names that other nodes may have for them
-    twins: tuple[tuple[str, str], ...] = ()  # LUN, and its hardware's name where an administrator gave it another
-    renamed: tuple[tuple[str, str], ...] = ()  # LUN, and a name that other nodes may have for it
-    backing: tuple[tuple[str, str], ...] = ()  # LUN, and one that it is made of
-    start: int | None = None  # as in ``Device``
-    extents: Mapping[ResourceId, Extents] = MappingProxyType({})  # of ``resources`` and ``former``
-    writes: bool = False  # by itself, right on a disk
-    disk: hardware.Hardware | None = None  # of a device that names a LUN
-    lun_unknown: bool = False  # as in ``Device``
-    transports: frozenset[str] = frozenset({UNKNOWN_TRANSPORT})  # as in ``Device``
-    missing: str = ""  # says which disk below has vanished. Unlike ``problem``, a mirror does not inherit it
-    late: bool = False  # as in ``Device``
-    error_table: bool = False  # as in ``Device``
-
-
 @dataclass(slots=True)
 class _Walk:
     """One look at a device and all below it."""
 
     name: Callable[[Layer], hardware.Hardware]  # what a device that names a LUN is called
-    found: dict[DevNum, _Found] = field(default_factory=dict)
+    found: dict[DevNum, Resolved] = field(default_factory=dict)
 
 
 class Identities:
@@ -267,26 +239,26 @@ class Identities:
             error_table=found.error_table,
         )
 
-    def _resolve(self, dev: DevNum, walk: _Walk, above: tuple[DevNum, ...]) -> _Found:
+    def _resolve(self, dev: DevNum, walk: _Walk, above: tuple[DevNum, ...]) -> Resolved:
         if dev in walk.found:
             return walk.found[dev]
         if dev in above:
-            return _Found(None, problem=f"{dev} stands on itself")
+            return Resolved(None, problem=f"{dev} stands on itself")
         if len(above) >= MAX_DEPTH:
-            return _Found(None, problem=f"more than {MAX_DEPTH} layers below {above[0]}")
+            return Resolved(None, problem=f"more than {MAX_DEPTH} layers below {above[0]}")
         try:
             new = None if above else made_by_open(self.root, dev)  # below another device, it must be there
             layer = new or read_layer(self.root, dev)
             lower = [self._resolve(each, walk, (*above, dev)) for each in layer.below]
             found = self._over(layer, lower, walk)
         except NoMembers as error:
-            found = _Found(None, missing=str(error))
+            found = Resolved(None, missing=str(error))
         except sysfs.Unreadable as error:
             gone = bool(above) and self.generation(dev) is None
             if gone:
-                found = _Found(None, missing=str(error), lun_unknown=True)
+                found = Resolved(None, missing=str(error), lun_unknown=True)
             else:
-                found = _Found(None, problem=str(error), late=isinstance(error, sysfs.Late))
+                found = Resolved(None, problem=str(error), late=isinstance(error, sysfs.Late))
         else:
             if self.volumes is not None and found.resources:
                 try:
@@ -296,7 +268,7 @@ class Identities:
         walk.found[dev] = found
         return found
 
-    def _over(self, layer: Layer, lower: list[_Found], walk: _Walk) -> _Found:
+    def _over(self, layer: Layer, lower: list[Resolved], walk: _Walk) -> Resolved:
         """Resolve a device over these. Raises Unreadable."""
         named = layer.kind in (Kind.DISK, Kind.REPLICA, Kind.REMOTE, Kind.UNKNOWN)
         missing = _first(each.missing for each in lower)
@@ -316,21 +288,21 @@ class Identities:
         return found._replace(lun_unknown=not found.resources)
 
 
-def _goes_on(layer: Layer, legs: list[_Found]) -> bool:
+def _goes_on(layer: Layer, legs: list[Resolved]) -> bool:
     """Tell whether a device is an md array or a RAID volume, and has a leg with all its disks."""
     raid = layer.kind is Kind.LV and any(leg.layer and _RAID_LEG.search(leg.layer.dm_name) for leg in legs)
     array = layer.kind is Kind.USE and layer.name.startswith("md")
     return (raid or array) and not all(leg.missing for leg in legs)
 
 
-def _remains(leg: _Found) -> _Found:
+def _remains(leg: Resolved) -> Resolved:
     """Describe a leg without its vanished disks. It may still write to others."""
     if not leg.missing:
         return leg
     return leg._replace(missing="", lun_unknown=False, transports=leg.transports - {UNKNOWN_TRANSPORT})
 
 
-def _placed(found: _Found, layer: Layer, lower: list[_Found], maps: VolumeMaps) -> _Found:
+def _placed(found: Resolved, layer: Layer, lower: list[Resolved], maps: VolumeMaps) -> Resolved:
     """With its start and its extents. Raises OSError, Unreadable."""
     if layer.kind in _WHOLE:
         return found._replace(start=0)
@@ -371,16 +343,16 @@ def _sectors(layer: Layer) -> int:
     return sysfs.read_int(f"{layer.directory}/size") or 0
 
 
-def _extents_by_all_names(found: _Found) -> tuple[tuple[ResourceId, Extents], ...]:
+def _extents_by_all_names(found: Resolved) -> tuple[tuple[ResourceId, Extents], ...]:
     twins = dict(found.twins)
     more = {ResourceId(twins[r.lun], r.path): there for r, there in found.extents.items() if r.lun in twins}
     return tuple(sorted({**found.extents, **more}.items()))
 
 
-def _of_stack(layer: Layer, lower: list[_Found]) -> _Found:
+def _of_stack(layer: Layer, lower: list[Resolved]) -> Resolved:
     resources, problem = _combine(layer.kind, layer.partition, layer.dm_uuid, lower)
     same_lun = layer.kind in (Kind.PARTITION, Kind.MULTIPATH, Kind.PIECE)
-    return _Found(
+    return Resolved(
         layer,
         resources,
         _below(layer, lower),
@@ -399,9 +371,9 @@ def _of_stack(layer: Layer, lower: list[_Found]) -> _Found:
     )
 
 
-def _of_disk(layer: Layer, disk: hardware.Hardware, lower: list[_Found]) -> _Found:
+def _of_disk(layer: Layer, disk: hardware.Hardware, lower: list[Resolved]) -> Resolved:
     own = {ResourceId(disk.lun)} if disk.lun else set()
-    return _Found(
+    return Resolved(
         layer,
         frozenset(own.union(*(each.resources for each in lower))),
         _below(layer, lower),
@@ -434,7 +406,7 @@ def _transport(layer: Layer, disk: hardware.Hardware) -> str:
     return UNKNOWN_TRANSPORT if untold else disk.attached_by
 
 
-def _below(layer: Layer, lower: list[_Found]) -> tuple[DevNum, ...]:
+def _below(layer: Layer, lower: list[Resolved]) -> tuple[DevNum, ...]:
     return tuple(dict.fromkeys((*layer.below, *(dev for each in lower for dev in each.below))))
 
 
@@ -442,7 +414,7 @@ def _first(texts: Iterable[str], but: str = "") -> str:
     return next((text for text in texts if text and text != but), "")
 
 
-def _combine(kind: Kind, number: int, uuid: str, lower: list[_Found]) -> tuple[frozenset[ResourceId], str]:
+def _combine(kind: Kind, number: int, uuid: str, lower: list[Resolved]) -> tuple[frozenset[ResourceId], str]:
     """The resources of a device over these, and a problem or ""."""
     below = frozenset(resource for each in lower for resource in each.resources)
     if kind is Kind.MULTIPATH and len(below) > 1:
@@ -453,7 +425,7 @@ def _combine(kind: Kind, number: int, uuid: str, lower: list[_Found]) -> tuple[f
 
 
 def _part(
-    kind: Kind, number: int, uuid: str, lower: list[_Found], below: frozenset[ResourceId]
+    kind: Kind, number: int, uuid: str, lower: list[Resolved], below: frozenset[ResourceId]
 ) -> frozenset[ResourceId]:
     """The part of the resources below that a device over them is."""
     if kind in (Kind.PARTITION, Kind.PIECE):
@@ -471,7 +443,7 @@ def _inside(resources: frozenset[ResourceId], part: str) -> frozenset[ResourceId
     )
 
 
-def _by_hardware(found: _Found) -> tuple[ResourceId, ...]:
+def _by_hardware(found: Resolved) -> tuple[ResourceId, ...]:
     """The same resources by the names that the hardware gives, where an administrator has given others.
 
     A node whose settings do not have the given name knows the LUN by the hardware's, and must meet us there.
@@ -480,12 +452,12 @@ def _by_hardware(found: _Found) -> tuple[ResourceId, ...]:
     return tuple(sorted(ResourceId(twins[each.lun], each.path) for each in found.resources if each.lun in twins))
 
 
-def _is_pool(found: _Found) -> bool:
+def _is_pool(found: Resolved) -> bool:
     volume = names.lvm_uuid(found.layer.dm_uuid) if found.layer is not None else None
     return volume is not None and volume.layer in _POOL_LAYERS
 
 
-def _aliases(found: _Found, resources: tuple[ResourceId, ...]) -> tuple[str, ...]:
+def _aliases(found: Resolved, resources: tuple[ResourceId, ...]) -> tuple[str, ...]:
     """What masks are held against, canonical names first, in printable ASCII. Raises Unreadable."""
     layer = found.layer
     assert layer is not None
