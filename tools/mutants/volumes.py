@@ -6,6 +6,7 @@ from __future__ import annotations
 from tools.mutants.row import Mutant
 
 SIDE, LVM, GUEST = (f"tests/vm/volumes/test_{name}.py" for name in ("side_by_side", "volumes", "migration"))
+IDLE = "tests/unit/daemon/test_daemon_idle_maps.py"
 COMMANDS = "tests/vm/volumes/test_commands.py"
 
 MUTANTS = (
@@ -80,6 +81,30 @@ MUTANTS = (
         "check=check",
         "check=None",
         f"{LVM}::test_an_old_map_is_not_written_through",
+    ),
+    Mutant(
+        "volumes-reloaded-under-permit",
+        "A map keeps its table while a mount has its permit.",
+        "enforcer/workflow/volumes/idle_maps.py",
+        "return leased or self._leases",
+        "return self._leases",
+        f"{IDLE}::test_a_map_keeps_its_table_between_the_permit_of_a_mount_and_its_open",
+    ),
+    Mutant(
+        "volumes-leased-as-before-reload",
+        "A use that meets a reload is leased with the new sectors.",
+        "enforcer/workflow/requests/volume_reloads.py",
+        "reloaded_since(reloads, [device",
+        "reloaded_since(reloads + 9, [device",
+        f"{IDLE}::test_a_use_that_comes_during_a_reload_is_leased_with_the_new_sectors",
+    ),
+    Mutant(
+        "volumes-reloaded-onto-copy",
+        "No map is reloaded onto a disk that may be a copy.",
+        "enforcer/workflow/volumes/groups.py",
+        "return len(alike) > 1",
+        "return False",
+        f"{IDLE}::test_a_group_that_has_left_the_disk_of_a_map_is_searched[doubled]",
     ),
     Mutant(
         "volumes-take-the-disk",

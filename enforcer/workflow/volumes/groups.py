@@ -75,6 +75,7 @@ class Groups:
         self.are_copies = are_copies
         self._last: dict[DevNum, _Disk] = {}
         self._searched: dict[frozenset[str], int] = {}  # UUIDs that were not found -> boot clock
+        self._doubled: dict[frozenset[str], int] = {}  # the same for those that were found twice
         self._places: dict[str, set[ResourceId]] = {}  # by UUID, also of disks that are gone
 
     async def on(self, asked: Collection[DevNum], *, label_is_enough: bool = False) -> Seen:
@@ -107,25 +108,34 @@ class Groups:
         return Seen((newest, *coming), {dev: d.uuid for dev, d in read.items() if dev in asked or d.uuid in wanted})
 
     async def with_uuid(self, uuid: str, beside: DevNum) -> Seen | None:
-        """Find a group that has left this disk. All disks are read for that. A copy is not taken for its origin."""
-        await self.search()
-        for dev, disk in list(self._last.items()):
-            if any(group.uuid == uuid for group in disk.committed) and self._is_copy(dev) is self._is_copy(beside):
-                return await self.on([dev])
+        """Find a group that has left this disk. A copy is not taken for its origin."""
+        for last in (False, True):
+            for dev, disk in list(self._last.items()):
+                if any(g.uuid == uuid for g in disk.committed) and self._is_copy(dev) is self._is_copy(beside):
+                    with contextlib.suppress(OSError, BadMetadata):
+                        if (seen := await self.on([dev])).states and seen.states[0].uuid == uuid:
+                            return seen
+            if last or boot_ns() < self._searched.get(frozenset({uuid}), 0):
+                break
+            await self.search()
+            self._searched[frozenset({uuid})] = boot_ns() + SEARCH_AGAIN_NS
         return None
 
     async def are_unique(self, disks: Mapping[DevNum, str]) -> bool:
         """Tell whether no other LUN has the UUID of one of these disks, but for copies that a rule calls so."""
-        await self.search()
+        uuids = frozenset(disks.values())
+        if boot_ns() >= self._doubled.get(uuids, 0):
+            await self.search()
+            if not any(self._has_twin(dev, uuid) for dev, uuid in disks.items()):
+                return True
+            self._doubled[uuids] = boot_ns() + SEARCH_AGAIN_NS
+        return False
+
+    def _has_twin(self, dev: DevNum, uuid: str) -> bool:
         known = self._devices.known
-        return not any(
-            other.uuid == uuid
-            and known[twin].device.resources != known[dev].device.resources
-            and self._is_copy(twin) is self._is_copy(dev)
-            for dev, uuid in disks.items()
-            for twin, other in self._last.items()
-            if dev in known and twin in known
-        )
+        same = (twin for twin, disk in self._last.items() if disk.uuid == uuid and twin in known)
+        alike = {known[twin].device.resources for twin in same if self._is_copy(twin) is self._is_copy(dev)}
+        return len(alike) > 1
 
     async def named(self, name: str) -> Seen | None:
         """The group with this name. All disks are read for that."""

@@ -150,7 +150,7 @@ class IdleMaps:
             log.warning("the map %s could not be compared with its group: %s", dev, error)
             return _Outcome.FAILED
         if seen is None:
-            return _Outcome.FAILED
+            return _Outcome.KEPT
         fitting, failing = fits(found.table, seen), tables.fails_all(found.live)
         if is_being_changed(found.table, seen) or (fitting and not is_behind(found.table, seen)):
             return _Outcome.KEPT

@@ -217,7 +217,7 @@ async def test_a_group_that_cannot_be_read_changes_no_map(node: Standby) -> None
 @pytest.mark.parametrize(
     ("others", "table"),
     [([BLANK], MOVED._replace(below=BLANK)), ([BLANK, LOCAL], ERROR), ([], ERROR)],
-    ids=["found", "two LUNs have its UUID", "gone"],
+    ids=["found", "doubled", "gone"],
 )
 def test_a_group_that_has_left_the_disk_of_a_map_is_searched(tmp_path, others, table) -> None:
     async def scenario(node: Standby) -> None:
