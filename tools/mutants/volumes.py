@@ -96,7 +96,7 @@ MUTANTS = (
         "enforcer/workflow/requests/volume_reloads.py",
         "reloaded_since(reloads, [device",
         "reloaded_since(reloads + 9, [device",
-        f"{IDLE}::test_a_use_that_comes_during_a_reload_is_leased_with_the_new_sectors",
+        f"{IDLE}::test_a_mount_that_waits_for_its_lease_during_a_reload_gets_the_new_sectors",
     ),
     Mutant(
         "volumes-reloaded-onto-copy",

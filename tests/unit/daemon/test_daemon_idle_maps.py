@@ -18,6 +18,7 @@ from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardState
 from enforcer.model.resource import DevNum
 from enforcer.storage import dmtable
+from enforcer.workflow.requests.lease_stage import LeaseStage
 from enforcer.workflow.volumes.idle_maps import IdleMaps
 from enforcer.workflow.volumes.old_maps import EVERY_S
 from tools.rig import HANG_S
@@ -169,6 +170,26 @@ async def test_a_map_keeps_its_table_between_the_permit_of_a_mount_and_its_open(
     node.group_has(GROWN)
     await node.round()
     assert node.table == OLD
+
+
+def test_a_mount_that_waits_for_its_lease_during_a_reload_gets_the_new_sectors(tmp_path, monkeypatch) -> None:
+    released, take = asyncio.Event(), LeaseStage.take
+
+    async def after_the_holder(*arguments):
+        await released.wait()
+        return await take(*arguments)
+
+    async def scenario(node: Standby) -> None:
+        monkeypatch.setattr(LeaseStage, "take", after_the_holder)
+        mount = asyncio.create_task(node.host.gate.mount(X))
+        await node.host.loop.settle()
+        node.group_has(GROWN)
+        await node.round()
+        assert node.table == GROWN
+        released.set()
+        assert await mount == 0 and node.host.state(X) is GuardState.LIVE
+
+    on_a_standby(tmp_path, scenario)
 
 
 def test_a_use_that_comes_during_a_reload_is_leased_with_the_new_sectors(tmp_path, monkeypatch) -> None:
