@@ -13,9 +13,11 @@ from enforcer._hold.md_settings import digits
 from enforcer._hold.members import Kind
 from enforcer._hold.plan import array_uuid
 from enforcer._hold.survey import Stack, Survey
-from enforcer._next_boot.layers import BCACHE, MD, VOLUME, ByDevice, Layer
+from enforcer._next_boot.layers import BCACHE, CRYPT, MD, VOLUME, ByDevice, Layer
 from enforcer.model.resource import Device, DevNum
+from enforcer.model.volumes import volume_name
 from enforcer.policy import spellings
+from enforcer.storage._running_stacks import file_of
 
 _ARRAY = re.compile(r"/dev/(?:md/(?:.*:)?|md|disk/by-id/md-name-(?:.*:)?|disk/by-id/md-uuid-)(.+)")
 
@@ -36,17 +38,52 @@ class Lines:
         """Leave out each device of which nothing is known."""
         found = {}
         for path in sorted(paths):
-            device = self._survey.finder.find(path)
+            device = self._find(path)
             device = None if device and has_lost_its_disks(device) and path in before else device
-            below = tuple(self._below(device, path)) if device else ()
-            if device and (self._survey.root / f"sys/dev/block/{device.dev}").exists():  # it may just have stopped
-                found[path] = below
+            if device and (below := self._of_running(device, path)) is not None:
+                found[path] = () if any(each.kind == CRYPT for each in below) else below
             elif named := tuple(self._named(path)):
                 old = before.get(path, ())  # the name tells nothing of the layers below
                 found[path] = (*old[:-1], *named) if old and old[-1][:2] == named[-1][:2] else named
             elif path in before:
                 found[path] = before[path]
         return found
+
+    def running(self, paths: Iterable[str]) -> ByDevice:
+        """Find the layers below those devices that are there, down to the encrypted ones."""
+        devices = {path: device for path in paths if (device := self._find(path)) and not has_lost_its_disks(device)}
+        return {path: below for path, x in devices.items() if (below := self._of_running(x, path)) is not None}
+
+    def below_groups(self) -> ByDevice:
+        """Find the layers below each group that has active volumes, by its name. Plain disks are no layers."""
+        samples: dict[tuple[str, frozenset[DevNum]], Device] = {}
+        volumes = {dev: name for dev, each in self._survey.devices.items() if (name := volume_name(each.device))}
+        for dev, name in volumes.items():
+            device, group = self._survey.devices[dev].device, name.partition("/")[0]
+            foreign = frozenset(x for x in device.below if not volumes.get(x, "").startswith(f"{group}/"))
+            if not has_lost_its_disks(device):
+                samples.setdefault((group, foreign), device)
+        found: dict[str, tuple[Layer, ...]] = {}
+        for (group, _), device in sorted(samples.items(), key=lambda item: (item[0][0], sorted(item[0][1]))):
+            lower = (x for x in self._of_running(device, "") or () if not x.name.startswith(f"{group}/"))
+            found[group] = tuple(dict.fromkeys((*found.get(group, ()), *lower)))
+        return found
+
+    def is_here(self, lowest: Layer) -> bool:
+        """Tell whether this node sees a disk of a stack. A line of crypttab names its own."""
+        if lowest.kind == VOLUME:
+            return lowest.name.partition("/")[0] in self._groups
+        return lowest.kind == CRYPT or any(each.uuid == lowest.uuid for each in self._survey.members.values())
+
+    def _find(self, path: str) -> Device | None:
+        """An array that was stopped may leave an empty device behind."""
+        device = self._survey.finder.find(path)
+        return None if device and device.name.startswith("md") and not device.size_bytes else device
+
+    def _of_running(self, device: Device, path: str) -> tuple[Layer, ...] | None:
+        """Return None if the device has just stopped."""
+        below = tuple(self._below(device, path))
+        return below if (self._survey.root / f"sys/dev/block/{device.dev}").exists() else None
 
     def waits(self, path: str) -> bool:
         """Tell whether systemd sees a device only once the gate is in force."""
@@ -64,12 +101,16 @@ class Lines:
         if all(self._listing.verdict(survey.place(each.dev)) is Verdict.FREE for each in stack):
             return
         stack = sorted((each for each in stack if each.dev not in survey.exempt), key=lambda each: len(each.below))
-        if any(each.name.startswith("drbd") or survey.dm_uuid(each.dev).startswith("CRYPT-") for each in stack):
-            return  # that layer is started by its own line or service, and udev then starts the rest
+        if any(each.name.startswith("drbd") for each in stack):
+            return  # that layer is started by its own service, and udev then starts the rest
+        encrypted = [each for each in stack if survey.dm_uuid(each.dev).startswith("CRYPT-")]
+        stack = [each for each in stack if not any(each.dev in upper.below for upper in encrypted)]
         volumes = [each for each in stack if survey.dm_uuid(each.dev).startswith("LVM-")]
         parts = {dev for each in volumes for dev in each.below if self._group(dev) == self._group(each.dev)}
         for device in stack:
-            if uuid := array_uuid(survey, device.dev):
+            if device in encrypted:
+                yield Layer(CRYPT, file_of(device))
+            elif uuid := array_uuid(survey, device.dev):
                 name = udev.record(survey.root, device.dev).properties.get("MD_DEVNAME")
                 yield Layer(MD, f"/dev/md/{name}" if name else device.path, uuid)
             elif re.fullmatch(r"bcache\d+", device.name):

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 from collections.abc import Mapping
 from pathlib import Path
@@ -10,6 +11,7 @@ from typing import Any, NamedTuple
 
 FILE = "etc/udev/enforcer-hold.json"  # it exists only while the hold is on
 MD, VOLUME, BCACHE = "md array", "volume", "bcache device"
+CRYPT = "encrypted device"  # its line of crypttab starts it, with all that lies below
 
 
 class Layer(NamedTuple):
@@ -35,11 +37,22 @@ def stored(root: Path) -> dict[str, Any]:
         return {}
 
 
-def read(root: Path) -> ByDevice:
+def read(root: Path, key: str = "lines") -> ByDevice:
+    """Read ``lines``, which this node has found by itself, or ``starts``, which add to those."""
     try:
-        return {path: from_json(found) for path, found in stored(root).get("lines", {}).items()}
+        return {path: from_json(found) for path, found in stored(root).get(key, {}).items()}
     except (AttributeError, TypeError, ValueError):
         return {}
+
+
+def is_there(root: Path, path: str) -> bool:
+    """Tell whether a device exists. An array that was stopped may leave an empty one behind."""
+    node = root / path.lstrip("/")
+    with contextlib.suppress(OSError):
+        name = node.resolve().name
+        if name.startswith("md") and (root / "sys/class/block" / name / "size").read_text().strip() == "0":
+            return False
+    return node.exists()
 
 
 def from_json(found: Any) -> tuple[Layer, ...]:

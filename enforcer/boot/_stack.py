@@ -5,15 +5,15 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from enforcer._control_client import Client
 from enforcer._hold import switch
 from enforcer._next_boot import layers
-from enforcer._next_boot.layers import VOLUME, Layer
+from enforcer._next_boot.layers import CRYPT, VOLUME, Layer
 from enforcer._next_boot.tables import Line, unit_name
-from enforcer.audit.loose import number, text
+from enforcer.audit.loose import mapping, number, text, texts
 from enforcer.boot.layer_commands import TRIES, LayerCommands, NotStarted, Runner, run_command
 from enforcer.boot.waiting import Waiting
 from enforcer.cli.output import Output
@@ -26,11 +26,15 @@ _HOLDER_S = 10.0  # about as long as three refused runs of LVM take
 
 
 class Stack:
-    """The layers below one line. Methods raise EnforcerError, OSError."""
+    """The layers below one line. Methods raise EnforcerError, OSError.
+
+    ``lines``: those of fstab and crypttab.
+    """
 
     def __init__(
         self,
         line: Line,
+        lines: Collection[Line],
         client: Client,
         waiting: Waiting,
         output: Output,
@@ -41,6 +45,10 @@ class Stack:
         self._run, self._root = runner, root
         self._commands = LayerCommands(output, runner, root)
         self._started: set[Layer] = set()
+        # A unit that follows this line's preparation cannot be started from it.
+        own = set(line.preparation.split())
+        self._unlockable = {x.target for x in lines if x.unlocks and own.isdisjoint(x.preparation.split())}
+        self._has_asked = False
 
     def start(self) -> None:
         """Wait for the disks as long as systemd would wait for the device, and start each layer when they are there."""
@@ -72,6 +80,10 @@ class Stack:
             self._waiting.pause(missing)
             self._waiting.keep()
 
+    def is_known(self) -> bool:
+        """Tell whether there are layers to start."""
+        return bool(self._ask_for_layers()[0])
+
     def try_now(self) -> None:
         """Start what can be started without waiting."""
         with contextlib.suppress(EnforcerError):
@@ -79,7 +91,7 @@ class Stack:
 
     def _is_due(self) -> bool:
         disk = self._line.disk
-        return bool(disk) and switch.is_on(self._root) and not (self._root / disk.lstrip("/")).exists()
+        return bool(disk) and switch.is_on(self._root) and not layers.is_there(self._root, disk)
 
     def _limit_s(self) -> float:
         unit = f"{unit_name(self._line.disk)}.device"
@@ -91,12 +103,11 @@ class Stack:
         """Start the layers whose disks are there. Returns what is missing, or ""."""
         if not self._is_due():
             return ""
-        device = self._line.disk
-        found = self._client.ask("hold-layers", {"device": device}).get("layers")
+        found, members = self._ask_for_layers()
         if found is None:
-            return for_terminal(device)
-        for layer in (each for each in layers.from_json(found) if each not in self._started):
-            if (commands := self._commands.commands([layer])) is None:
+            return for_terminal(self._line.disk)
+        for layer in (each for each in found if each not in self._started):
+            if (commands := self._commands.commands([layer], texts(members, layer.uuid))) is None:
                 return for_terminal(f"the disks of the {layer}")
             has_parts = layer.kind == VOLUME and not layer.is_plain
             told = self._ask_for_holder(layer) if has_parts else {}
@@ -109,6 +120,23 @@ class Stack:
             self._start_siblings(layer, layers.from_json(told.get("siblings", ())))
         return ""
 
+    def _ask_for_layers(self) -> tuple[tuple[Layer, ...] | None, Mapping[str, object]]:
+        """Return the layers, or None while they are unknown, and the disks of each by its UUID.
+
+        In a boot, the daemon has just looked, and crypttab alone says what is unlocked.
+        """
+        is_booting = self._is_booting()
+        question = {"device": self._line.disk, "anew": not (is_booting or self._has_asked)}
+        told, self._has_asked = self._client.ask("hold-layers", question), True
+        unlocking = () if is_booting else layers.from_json(told.get("unlocking", ()))
+        if unlocking and self._unlockable.issuperset(each.name for each in unlocking if each.kind == CRYPT):
+            return unlocking, mapping(told, "members")
+        found = told.get("layers")
+        return None if found is None else layers.from_json(found), mapping(told, "members")
+
+    def _is_booting(self) -> bool:
+        return self._run(("systemctl", "is-system-running"))[1].strip() in ("initializing", "starting")
+
     def _ask_for_holder(self, volume: Layer) -> Mapping[str, object]:
         """Without an answer, the gate decides alone. The daemon may be older than this program."""
         question = {"name": volume.name, "uuid": volume.uuid, "disks": self._commands.disks_of(volume)}
@@ -118,7 +146,7 @@ class Stack:
 
     def _start_siblings(self, volume: Layer, siblings: tuple[Layer, ...]) -> None:
         """A boot brings the other volumes of a pool too, because no other node can run them now."""
-        if siblings and self._run(("systemctl", "is-system-running"))[1].strip() in ("initializing", "starting"):
+        if siblings and self._is_booting():
             with contextlib.suppress(NotStarted):  # LVM has said why, and the line does not need them
                 self._commands.run(f"the volumes beside {volume.name}", self._commands.as_udev_would(siblings))
 

@@ -12,11 +12,12 @@ import re
 import shlex
 import subprocess
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 from enforcer._hold import udev
-from enforcer._next_boot.layers import MD, VOLUME, Layer
+from enforcer._next_boot.layers import CRYPT, MD, VOLUME, Layer, is_there
+from enforcer._next_boot.tables import unit_name
 from enforcer.cli.output import Output
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
@@ -37,24 +38,34 @@ class NotStarted(EnforcerError):
 
 def run_command(command: Command) -> tuple[int, str]:
     """Raises OSError."""
-    done = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
+    may_ask = tuple(command[:2]) == ("systemctl", "start")  # for a passphrase, if it has a terminal
+    done = subprocess.run(command, stdin=None if may_ask else subprocess.DEVNULL, stdout=subprocess.PIPE)
     return done.returncode, os.fsdecode(done.stdout)
 
 
 class LayerCommands:
-    """``layers`` are one array, one member of bcache, or volumes. Methods raise EnforcerError, OSError."""
+    """``layers`` are one array, one member of bcache, one encrypted device, or volumes.
+
+    Methods raise EnforcerError, OSError.
+    """
 
     def __init__(self, output: Output, runner: Runner, root: Path) -> None:
         self._output, self._run, self._root = output, runner, root
         self._seen_s: dict[Layer, float] = {}  # when the first member of an array was there
 
-    def commands(self, layers: Sequence[Layer]) -> list[Command] | None:
-        """Return None while their disks are missing, and no command if they run."""
+    def commands(self, layers: Sequence[Layer], labelled: Iterable[str] = ()) -> list[Command] | None:
+        """Return None while their disks are missing, and no command if they run.
+
+        ``labelled``: the members that the daemon has found. udev knows no label that another node has written since.
+        """
         self._run(("udevadm", "settle", "--timeout=10"))
         first = layers[0]
         if first.kind == VOLUME:
             return self._of_volumes(layers)
-        if not (members := [*udev.members(self._root, first.uuid)]):
+        if first.kind == CRYPT:
+            unit = f"systemd-cryptsetup@{unit_name(Path(first.name).name)}.service"
+            return [] if self._exists(first.name) else self._of_unit(unit)
+        if not (members := [*dict.fromkeys((*labelled, *udev.members(self._root, first.uuid)))]):
             return None
         if first.kind == MD:
             return self._of_array(first, members)
@@ -88,6 +99,12 @@ class LayerCommands:
     def _exists(self, path: str) -> bool:
         return (self._root / path.lstrip("/")).exists()
 
+    def _of_unit(self, unit: str) -> list[Command]:
+        """A unit stays active if its device is closed by hand. What requires it must not stop with it."""
+        is_active = not self._run(("systemctl", "-q", "is-active", unit))[0]
+        stop: list[Command] = [("systemctl", "stop", "--job-mode=ignore-dependencies", unit)]
+        return [*stop * is_active, ("systemctl", "start", unit)]
+
     def _of_volumes(self, volumes: Sequence[Layer]) -> list[Command] | None:
         selections = _selections(volumes)
         lists = (self._run(("lvm", "lvs", "--readonly", "--noheadings", "-o", "lv_attr", *x))[1] for x in selections)
@@ -100,13 +117,14 @@ class LayerCommands:
         return [("lvm", "lvchange", "--yes", "-ay", "-K", "--activationmode", "complete", *x) for x in selections]
 
     def _of_array(self, layer: Layer, members: list[str]) -> list[Command] | None:
-        if any(self._root.glob(f"sys/class/block/{Path(members[0]).name}/holders/md*")):
+        if any(any(self._root.glob(f"sys/class/block/{Path(each).name}/holders/md*")) for each in members):
             return []
         wanted = re.search(r"^MD_DEVICES=(\d+)", self._run(("mdadm", "--examine", "--export", members[0]))[1], re.M)
         waited_s = time.monotonic() - self._seen_s.setdefault(layer, time.monotonic())
         if wanted and len(members) < int(wanted[1]) and waited_s < DEGRADED_S:
             return None
-        name = f"/dev/md/{layer.uuid[:8]}" if self._exists(layer.name) else layer.name  # another array has the number
+        is_taken = is_there(self._root, layer.name)  # another array has the number
+        name = f"/dev/md/{layer.uuid[:8]}" if is_taken else layer.name
         return [("mdadm", "--assemble", "--run", name, f"--uuid={layer.uuid}", *members)]
 
 

@@ -66,12 +66,12 @@ def _refuse_if_managed(line: Line, client: Client, root: Path) -> None:
         raise EnforcerError(said, hint="crm_mon -1")
 
 
-def _start_by_hand(line: Line, client: Client, waiting: Waiting, output: Output) -> None:
+def _start_by_hand(line: Line, stack: Stack, waiting: Waiting) -> None:
     """Start the held layers of a line, if it has any. A person waits, so a store that is away is an error."""
-    if client.ask("hold-layers", {"device": line.disk}).get("layers"):
+    if stack.is_known():
         if why := waiting.outlook().get("waits_for"):
             raise EnforcerError(for_terminal(f"{line.target} needs {why}", 1024), hint="enforcer status")
-        Stack(line, client, waiting, output).start()
+        stack.start()
         waiting.give_up()
 
 
@@ -99,12 +99,13 @@ def run(arguments: Sequence[str], written: Sequence[Line], client: Client, syste
     may_follow_manager = bool(noted and noted.pacemaker and line.target not in noted.needed)
     for_manager = may_follow_manager and verb == "prepare" and systemd.is_booting()
     waiting = Waiting(line, lines, client, systemd, output, for_manager=for_manager, may_be_local=may_be_local)
+    stack = Stack(line, lines, client, waiting, output)
     status: int = Exit.FAILURE
     try:
         if verb == "check":
             status = check(line, device[0], waiting, systemd, output)
         elif verb == "stack":  # the caller has run the steps
-            _start_by_hand(line, client, waiting, output)
+            _start_by_hand(line, stack, waiting)
             status = Exit.OK
         else:
             waiting.give_up()  # the daemon may remember an earlier start
@@ -112,7 +113,6 @@ def run(arguments: Sequence[str], written: Sequence[Line], client: Client, syste
                 waiting.run_steps()  # the network may be waiting for this mount
             else:
                 # The rule's steps come first, because they may bring the disks. But one may need a held layer.
-                stack = Stack(line, client, waiting, output)
                 waiting.until_ready_with_retries(stack.try_now)
                 if waiting.came_before_manager:  # so it is not Pacemaker that asks
                     _refuse_if_managed(line, client, root)

@@ -74,10 +74,11 @@ def run(options: Namespace, output: Output) -> int:
 def _start_held_layers(wanted: Wanted) -> int:
     """Start the stack below a line of fstab whose device is missing, as its unit would. Returns the exit code."""
     from enforcer._hold import switch
+    from enforcer._next_boot.layers import is_there
     from enforcer._next_boot.tables import Line
 
     disk = Line(0, (), wanted.source, wanted.target, "", (), False).disk
-    if not disk or Path(disk).exists() or not switch.is_on(Path("/")):
+    if not disk or is_there(Path("/"), disk) or not switch.is_on(Path("/")):
         return Exit.OK
     command = [sys.executable, "-I", "-m", "enforcer.boot.main", "stack", wanted.target]
     return subprocess.run(command, stdout=sys.stderr).returncode

@@ -4,15 +4,16 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping, Set
+from collections.abc import Collection, Mapping, Set
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
 
-from enforcer._hold import plan, unheld
+from enforcer._hold import line_stacks, plan, unheld
 from enforcer._hold.exposure import Exposure
 from enforcer._hold.lines import Lines, is_leased_whole
 from enforcer._hold.listing import Verdict
+from enforcer._hold.members import Kind
 from enforcer._hold.survey import Seen, Survey
 from enforcer._next_boot import layers, tables
 from enforcer._next_boot.boot import Boot
@@ -68,6 +69,7 @@ class Cluster(NamedTuple):
     new: Set[str]  # the LUNs that came after the store's last answer
     managed: Mapping[str, bool]  # whether Pacemaker moves a group, for those of which it has told
     private: Set[str] | None  # None on a node that claims nothing
+    entries: Collection[str]  # all that the nodes have published
 
     def facts(self, lun: str) -> Facts:
         unproven = self.private is not None and can_be_claimed(lun) and lun not in self.private
@@ -102,6 +104,7 @@ class Look:
         arrays = any(each.agent in ("Raid1", "mdraid") for each in resources)
         paths = {*(line.disk for line in written.lines), *used} - {""}
         self.lines = self._layers.layers(paths, layers.read(node.root))
+        self._find_starts(line_stacks.read(stored), {line.disk for line in written.lines} - {""})
         held = self.lines if holds else {}
         self.note = notes.make(survey, written, held, facts, before)
         self.boot = read_boot(node.root, self.note)
@@ -116,6 +119,16 @@ class Look:
             paths = {each.disk for each in self._unheld if not each.layers}
             self._make_list(survey.sparing(paths, {layer for each in self._unheld for layer in each.layers}))
         self.memory = {"lines": self.lines, "waiting": waiting, "managed": self.managed, **self.plan.memory.as_json()}
+        self.memory |= {"stacks": self.stacks, "starts": self._starts}
+
+    def _find_starts(self, before: Mapping[str, line_stacks.Noted], paths: Collection[str]) -> None:
+        """Add what other nodes have seen. It stays apart from ``lines``, because a peer's word must free no stack."""
+        known = line_stacks.LineStacks(before, self._cluster.entries, self._layers.is_here)
+        running = self._layers.running(paths)
+        known.see(running, self._layers.below_groups())
+        self.stacks = known.to_keep(paths)
+        found = {x: running[x] if x in running else known.below(x, self.lines.get(x)) for x in sorted(paths)}
+        self._starts = {path: stack for path, stack in found.items() if stack and stack != self.lines.get(path)}
 
     def _make_list(self, survey: Survey) -> None:
         node = self._node
@@ -131,6 +144,14 @@ class Look:
         survey = self.survey
         held = (each for each in survey.on_disks if self.listing.verdict(survey.place(each.dev)) is not Verdict.FREE)
         return {resource.lun for device in held for resource in device.resources if resource not in device.former}
+
+    def members(self) -> dict[str, list[str]]:
+        """List the devices with the label of each md array or member of bcache, by its UUID."""
+        found: dict[str, list[str]] = {}
+        for dev, member in sorted(self.survey.members.items()):
+            if member.kind is not Kind.LVM:
+                found.setdefault(member.uuid, []).append(self.survey.devices[dev].device.path)
+        return found
 
     def stopped(self) -> list[str]:
         """Describe all that starts by itself only without the hold."""
@@ -151,6 +172,8 @@ class Look:
         opened = {line.target for line in boot.lines if line.unlocks}
         absent = (x for x in boot.lines if x.disk and x.disk not in self.lines and x.disk not in opened)
         absent = (x for x in absent if x.target != "/" and self.note.disks.get(x.disk) not in (LOCAL, MANAGED))
+        told = {path for path, stack in self._starts.items() if all(each.kind != layers.CRYPT for each in stack)}
+        absent = (x for x in absent if x.disk not in told or x not in boot.moved)
         lines = [x for x in absent if x in boot.needed or (x.ours and boot.uses_unasked(x))]
         return [
             finding(

@@ -16,6 +16,7 @@ from enforcer._hold.listing import COMMAND, LIST, SCRIPT, Listing
 from enforcer._hold.survey import Seen, Survey
 from enforcer._next_boot import layers, note
 from enforcer._next_boot.boot import Boot
+from enforcer.cluster.store import Telling
 from enforcer.cluster.view import ClusterView, Use
 from enforcer.daemon._hold import notes
 from enforcer.daemon._hold.labels import Labels
@@ -25,8 +26,10 @@ from enforcer.daemon._hold.note_file import NoteFile
 from enforcer.daemon.control import Answer
 from enforcer.daemon.reporting._look_results import LookResults
 from enforcer.linux.distribution import text_of
+from enforcer.model.disk_facts import HOME
 from enforcer.model.errors import EnforcerError
 from enforcer.model.findings import Finding, finding, some
+from enforcer.model.lease import NodeRecord
 from enforcer.model.resource import UseKind
 from enforcer.policy.rules import Policy, can_refuse
 from enforcer.workflow.current_policy import CurrentPolicy
@@ -40,6 +43,7 @@ log = logging.getLogger(__name__)
 _EVERY_S = 9.0  # for a look at what may have changed; a multiple of the other loops' periods
 _AGAIN_S = 630.0  # for a look although nothing has changed here
 _WAIT_S = 1.5  # a disk may hang
+_ANEW_S = 6.0  # for the look before a start or a stop by hand; the client gives up after ten
 _NOTE_S = 5.0  # for a note at a reload or the stop
 _STOP_S = 5.0
 _MOST_DISKS = 1000  # in one record of the audit log
@@ -51,7 +55,7 @@ Notice = Callable[[str, str, Mapping[str, object]], None]
 class Upkeep:
     """``audit_only``: the policy in force is not the site's, so the note and the list stay as they are.
 
-    ``resources()`` returns Pacemaker's, or None if it has not told them yet.
+    ``resources()`` returns Pacemaker's, or None if it has not told them yet. ``read_nodes()`` asks the store.
     """
 
     def __init__(
@@ -64,6 +68,7 @@ class Upkeep:
         new_luns: NewLuns,
         view: ClusterView,
         resources: Callable[[], Sequence[Managed] | None],
+        read_nodes: Callable[[], Awaitable[Sequence[NodeRecord]]],
         notice: Notice,
         *,
         audit_only: bool,
@@ -71,6 +76,10 @@ class Upkeep:
         self._node, self._root, self._devices, self._policy = node, node.root, devices, policy
         self._labels, self._view, self._notice, self._audit_only = labels, view, notice, audit_only
         self._note_file, self._new_luns, self._resources = note_file, new_luns, resources
+        self._read_nodes = read_nodes
+        self._records: Sequence[NodeRecord] = ()
+        self._members: Mapping[str, Sequence[str]] = {}
+        self._demands = 0  # for a look although nothing has changed here
         self._listeners: list[Callable[[Look], Awaitable[None]]] = []
         self._is_lone = node.site.local_store and not node.site.pacemaker
         self._turn = asyncio.Lock()
@@ -91,6 +100,10 @@ class Upkeep:
     def after_look(self, listener: Callable[[Look], Awaitable[None]]) -> None:
         """Call this after each look while the hold is on."""
         self._listeners.append(listener)
+
+    async def hear_round(self, now: Telling) -> None:
+        """Keep what the nodes have published, for the next look."""
+        self._records = await now.nodes()
 
     async def start(self) -> None:
         """End the wait for the gate. That is done also without a list, so that a later one takes no disk away."""
@@ -130,13 +143,13 @@ class Upkeep:
     async def _inputs(self) -> tuple[object, ...]:
         devices = self._devices
         files = await asyncio.to_thread(_versions, self._root, self._node.policy_places)
-        of_cluster = devices.seen_unknown(), self._new_luns.settled, self._resources()
+        of_cluster = devices.seen_unknown(), self._new_luns.settled, self._resources(), self._demands
         return files, self._policy.now.generation, devices.changes, devices.catalogue.judgements, of_cluster
 
-    async def look(self) -> None:
+    async def look(self, within_s: float = _WAIT_S) -> None:
         """Bring the files and ``found`` up to date, unless that takes long."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_WAIT_S):
+            async with asyncio.timeout(within_s):
                 await self._next_look()
 
     async def stop(self) -> None:
@@ -204,6 +217,7 @@ class Upkeep:
                 self._is_on = await asyncio.to_thread(
                     switch.write, self._root, look.listing, look.memory, turn_on=turn_on
                 )
+            self._members = look.members()
             if not is_last:
                 await asyncio.to_thread(self._note_file.reload_systemd)
             if writes_list and not is_last:
@@ -252,7 +266,8 @@ class Upkeep:
         def look(seen_by: Mapping[str, frozenset[str]], resources: Sequence[Managed] | None) -> Look:
             # The first list has only what udev has started before, so it takes no disk away while the store is down.
             is_first = not listing.parse(text_of(self._root / LIST)).unseen
-            cluster = Cluster(seen_by, frozenset() if is_first else new, managed, private)
+            entries = [entry for record in self._records for entry in record.luns if entry.startswith(HOME)]
+            cluster = Cluster(seen_by, frozenset() if is_first else new, managed, private, entries)
             facts = notes.Facts(file.policies(survey.policy), services, node.site.pacemaker, self._or_stored(resources))
             made = Look(node, survey, boot, cluster, facts, file.read(), holds=holds)
             if not self._audit_only:
@@ -309,12 +324,31 @@ class Upkeep:
             raise EnforcerError("the lease store has never answered on this node", hint="enforcer doctor")
 
     async def layers(self, request: Mapping[str, object]) -> Answer:
-        """Tell what to start below the device of a line. ``layers`` is null while that is unknown."""
+        """Tell what to start below the device of a line. ``layers`` is null while that is unknown.
+
+        ``unlocking`` has the layers from an encrypted one upwards, and ``members`` the disks of each by their labels.
+        With ``anew``, the labels and the word of the other nodes are read first.
+        """
         device = str(request.get("device"))
-        if device not in await asyncio.to_thread(layers.read, self._root):
+
+        def read() -> tuple[tuple[layers.Layer, ...] | None, tuple[layers.Layer, ...]]:
+            return layers.read(self._root).get(device), layers.read(self._root, "starts").get(device, ())
+
+        if request.get("anew") is True:
+            with contextlib.suppress(EnforcerError, TimeoutError):  # the last round's records will do
+                async with asyncio.timeout(_WAIT_S):
+                    self._records = await self._read_nodes()
+            self._demands += 1
+            await self.look(_ANEW_S)
+        elif await asyncio.to_thread(read) == (None, ()):
             await self.look()
-        found = await asyncio.to_thread(layers.read, self._root)
-        return {"layers": found.get(device) if await asyncio.to_thread(switch.is_on, self._root) else ()}
+        if not await asyncio.to_thread(switch.is_on, self._root):
+            return {"layers": ()}
+        own, starts = await asyncio.to_thread(read)
+        members = {x.uuid: self._members[x.uuid] for x in starts or own or () if x.uuid in self._members}
+        if any(each.kind == layers.CRYPT for each in starts):
+            return {"layers": own, "unlocking": starts, "members": members}
+        return {"layers": starts or own, "members": members}
 
 
 def _versions(root: Path, places: Sequence[str]) -> list[int]:

@@ -48,6 +48,7 @@ def wire(base: Base, core: Core, resources: Callable[[], Sequence[Managed] | Non
         new_luns,
         core.view,
         resources,
+        base.store.nodes,
         base.recorder.notice,
         audit_only=start.audit_only,
     )
@@ -57,7 +58,7 @@ def wire(base: Base, core: Core, resources: Callable[[], Sequence[Managed] | Non
         after_look=upkeep.after_look,
         findings=(lambda: upkeep.found,),
         acting={"hold": upkeep.answer, "hold-layers": upkeep.layers, "note-lines": upkeep.lines},
-        on_look=(new_luns.round_begins,),
+        on_look=(new_luns.round_begins, upkeep.hear_round),
         on_leases=(new_luns.round_has_ended, EndedClaims(core.devices, upkeep.look).round_has_ended),
         on_start=(upkeep.start,),
         on_stop=(upkeep.stop,),

@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from enforcer._hold import line_stacks
+from enforcer._next_boot import layers
 from enforcer.daemon._hold.looks import Look
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
@@ -47,7 +49,12 @@ def wire(
     verdicts = Verdicts(tracker, core.client, base.store_state, peers, managers, look_again)
     holders = Holders(core.client, core.devices, base.policy, groups, base.volume_maps, in_the_way, peers)
 
+    # At once, because the first round would take them out of the store.
+    of_lines = line_stacks.entries(line_stacks.read(layers.stored(root)))
+
     async def hear(look: Look) -> None:
+        nonlocal of_lines
+        of_lines = line_stacks.entries(look.stacks)
         await tracker.hear_look(await asyncio.to_thread(_stacks_of, look))
 
     # A gate that only records would let every start pass, and its looks show no held stack.
@@ -55,7 +62,7 @@ def wire(
     if starts:
         after_look(hear)
     return Homes(
-        entries=tracker.entries,
+        entries=lambda: tracker.entries() | of_lines,
         acting={**starts, "volume-holder": holders.answer},
         on_look=(tracker.hear_round,),
         on_leases=(tracker.hear_leases,),

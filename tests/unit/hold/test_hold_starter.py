@@ -11,7 +11,7 @@ from lab_hold import ARRAY, CACHED, Host
 
 from enforcer._hold.listing import LIST
 from enforcer._next_boot import tables
-from enforcer._next_boot.layers import BCACHE, MD, VOLUME, Layer
+from enforcer._next_boot.layers import BCACHE, CRYPT, MD, VOLUME, Layer
 from enforcer.boot import _stack, layer_commands
 from enforcer.cli.output import Output
 from enforcer.model.errors import EnforcerError
@@ -27,20 +27,22 @@ class Boot(Host):
         super().__init__(root)
         self.write(LIST, "")
         self.now_s, self.later, self.refusals, self.volumes = 0, {}, 0, "Vwi---tz--"
-        self.done, self.state = [], "running"
+        self.done, self.state, self.crypttab, self.more = [], "running", b"", {}
         self.holder = lambda: {}  # the daemon's answer about a volume
 
     def start(self, *layers):
         self.layers = layers or None
         (line,) = tables.parse(b"UUID=1 /srv xfs x-enforcer")
-        _stack.Stack(line, self, self, Output(io.StringIO()), self._tool, self.root).start()
+        _stack.Stack(
+            line, tables.parse_crypttab(self.crypttab), self, self, Output(io.StringIO()), self._tool, self.root
+        ).start()
         return self.done
 
     def ask(self, verb, question):
         if verb == "volume-holder":
             assert question == {"name": "vg/thin", "uuid": "ID", "disks": ["/dev/sdc"]}
             return self.holder()
-        return {"layers": self.layers}
+        return {"layers": self.layers, **self.more}
 
     def pause(self, _why):
         self.now_s += 10
@@ -168,3 +170,46 @@ def test_only_a_boot_starts_the_other_volumes_of_the_pool_and_the_line_does_not_
     boot._tool = lambda command: (int("-aay" in command), tool(command)[1])
     _, (_, others) = boot.start(THIN)
     assert " -aay " in others and others.endswith('--select lv_uuid="A" || lv_uuid="B"')
+
+
+def test_an_array_starts_on_the_members_that_only_the_daemon_knows(boot):
+    boot.more = {"members": {str(ARRAY): ["/dev/sda", "/dev/sdb"]}}
+    assert boot.start(MIRROR) == [(0, f"{ASSEMBLE} /dev/sda /dev/sdb")]
+
+
+def test_the_empty_device_of_a_stopped_array_counts_as_missing(boot):
+    boot.mirror(boot.disk("sda"), boot.disk("sdb"))
+    boot.virtual("md0", "9:0", size="0\n")
+    boot.link("md0", "md/books"), boot.link("md0", "disk/by-uuid/1")
+    assert boot.start(MIRROR) == [(0, f"{ASSEMBLE} /dev/sda /dev/sdb")]
+
+
+@pytest.mark.parametrize(("is_active", "verbs"), [(False, ["start"]), (True, ["stop", "start"])])
+def test_an_encrypted_device_is_unlocked_by_its_unit_also_if_systemd_takes_that_for_active(boot, is_active, verbs):
+    units, tool = [], boot._tool
+
+    def with_units(command):
+        if not command[-1].endswith(".service"):
+            return tool(command)
+        units.append((command[1], command[-1]))
+        return int("is-active" in command and not is_active), ""
+
+    boot.crypttab, boot._tool = b"my-vault /dev/sda", with_units
+    boot.more = {"unlocking": [Layer(CRYPT, "/dev/mapper/my-vault"), THIN]}
+    assert len(boot.start()) == 1
+    assert units[1:] == [(verb, "systemd-cryptsetup@my\\x2dvault.service") for verb in verbs]
+
+
+@pytest.mark.parametrize(
+    ("state", "crypttab"),
+    [
+        ("starting", b"vault /dev/sda"),
+        ("running", b""),
+        ("running", b"vault /dev/sda none x-systemd.requires=enforcer-prepare@srv.service"),
+    ],
+    ids=["in a boot", "without a line", "a unit that follows this one"],
+)
+def test_otherwise_an_encrypted_device_is_left_to_its_own_line(boot, state, crypttab):
+    boot.state, boot.crypttab = state, crypttab
+    boot.more = {"layers": [], "unlocking": [Layer(CRYPT, "/dev/mapper/vault"), THIN]}
+    assert boot.start() == []
