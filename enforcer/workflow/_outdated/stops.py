@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Describes each outdated stack for ``status``, with the commands that stop it. No I/O.
+"""Describes each outdated stack for ``status``, with the commands that stop it and start it again. No I/O.
 
 An ordinary stop writes what the stack has in memory over the other node's work. Logical volumes can be led away from
 their disks before that. Nothing takes a disk from any other stack, so only a reset of the node keeps it from writing.
@@ -12,14 +12,12 @@ from collections.abc import Collection, Iterable, Iterator
 
 from enforcer.model.resource import Device, DevNum
 from enforcer.model.volumes import volume_name
-from enforcer.storage import names
-from enforcer.storage._running_stacks import Kind, map_name
-from enforcer.storage.lvm.tables import is_internal
+from enforcer.storage._running_stacks import Kind, Running, map_name
+from enforcer.storage.stack_commands import activated_as, is_array, stop_of, stop_of_cache, typed
 from enforcer.workflow.disks._outdated_stacks import Outdated
 from enforcer.workflow.disks.catalogue import Catalogue
 
 _RESET = "echo b > /proc/sysrq-trigger"
-_POOL_LAYERS = ("tpool", "vpool")
 
 
 def describe(layers: Iterable[Outdated], catalogue: Catalogue) -> list[dict[str, object]]:
@@ -56,37 +54,50 @@ def _entry(layers: list[Outdated], catalogue: Catalogue) -> dict[str, object]:
         "stop": stop,
         "discard": _RESET if resets else f"{wipe} && {stop}",
         "discard_resets": resets,
+        "start": " && ".join(dict.fromkeys(_starts(layers, _with_above(own, catalogue)))),
     }
+
+
+def _stopped(
+    layers: Collection[Outdated], devices: Iterable[Device]
+) -> Iterator[tuple[Device, dict[Kind, Running], bool]]:
+    """Yield each device from the top down, what is outdated on it, and whether the device itself must stop."""
+    for device in sorted(devices, key=lambda each: (-len(each.below), each.dev)):
+        here = {x.running.kind: x.running for x in layers if device.dev in x.running.devices}
+        is_outdated = bool(here.keys() - {Kind.MOUNT, Kind.ZFS, Kind.BCACHE_SET})
+        yield device, here, is_outdated or any(dev in x.running.devices for x in layers for dev in device.below)
 
 
 def _stops(layers: Collection[Outdated], devices: Iterable[Device]) -> Iterator[str]:
     """Yield the commands from the top down."""
-    for device in sorted(devices, key=lambda each: (-len(each.below), each.dev)):
-        here = {x.running.kind: x.running for x in layers if device.dev in x.running.devices}
+    for device, here, is_stopped in _stopped(layers, devices):
         if Kind.MOUNT in here:
             yield shlex.join(["umount", "-A", here[Kind.MOUNT].name])
         if Kind.ZFS in here:
             yield shlex.join(["zpool", "export", here[Kind.ZFS].name])
         if Kind.BCACHE_SET in here:
-            yield f"echo 1 > /sys/dev/block/{device.dev}/bcache/set/stop"
-        is_outdated = here.keys() - {Kind.MOUNT, Kind.ZFS, Kind.BCACHE_SET}
-        is_above = any(dev in x.running.devices for x in layers for dev in device.below)
-        if (is_outdated or is_above) and (command := _stop_of(device)):
-            yield command
+            yield typed(stop_of_cache(device.dev))
+        if is_stopped and (command := stop_of(device)):
+            yield typed(command)
 
 
-def _stop_of(device: Device) -> str:
-    """Return "" for a device that goes with another: a partition, or a hidden part of a volume."""
-    if volume := volume_name(device):
-        is_pool = (names.lvm_names(map_name(device)) or ("",))[-1] in _POOL_LAYERS
-        return shlex.join(["lvchange", "-y", "-an", volume]) if is_pool or not is_internal(device) else ""
-    if name := map_name(device):
-        return shlex.join(["dmsetup", "remove", name])
-    if device.name.startswith("md") and "p" not in device.name[2:].lstrip("0123456789")[:1]:
-        return shlex.join(["mdadm", "--stop", device.path])
-    if device.name.removeprefix("bcache").isdecimal():
-        return f"echo 1 > /sys/block/{device.name}/bcache/stop"
-    return f"losetup -d {device.path}" if device.name.removeprefix("loop").isdecimal() else ""
+def _starts(layers: Collection[Outdated], devices: Iterable[Device]) -> list[str]:
+    """List the commands that undo the stop from the bottom up, except the mounts. Empty if a layer has none."""
+    found = []
+    for device, here, is_stopped in reversed([*_stopped(layers, devices)]):
+        if Kind.BCACHE_SET in here:
+            return []
+        if is_stopped and stop_of(device):
+            if volume := activated_as(device):
+                found.append(shlex.join(["lvchange", "-ay", "-K", volume]))
+            elif is_array(device) and Kind.MD in here and here[Kind.MD].pool:
+                uuid = here[Kind.MD].pool.rpartition("-")[2]
+                found.append(shlex.join(["mdadm", "--assemble", device.path, f"--uuid={uuid}"]))
+            else:
+                return []  # its key or its table is not known here
+        if Kind.ZFS in here:
+            found.append(shlex.join(["zpool", "import", "-o", "cachefile=none", here[Kind.ZFS].name]))
+    return found
 
 
 def _own(layer: Outdated, catalogue: Catalogue) -> list[Device]:

@@ -1,0 +1,57 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The commands by which an administrator stops and starts one layer of a stack. No I/O."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Sequence
+
+from enforcer.model.resource import Device, DevNum
+from enforcer.model.volumes import volume_name
+from enforcer.storage import names
+from enforcer.storage._running_stacks import map_name
+from enforcer.storage.lvm.tables import is_internal
+
+Command = tuple[str, ...]
+DEACTIVATE = ("lvchange", "-y", "-an")
+_POOL_LAYERS = ("tpool", "vpool")
+_SHELL = ("sh", "-c")
+
+
+def typed(command: Sequence[str]) -> str:
+    """Write a command as one types it into a shell."""
+    return command[2] if tuple(command[:2]) == _SHELL else shlex.join(command)
+
+
+def is_array(device: Device) -> bool:
+    """Tell an md array from its partitions and from other devices."""
+    return device.name.startswith("md") and "p" not in device.name[2:].lstrip("0123456789")[:1]
+
+
+def is_bcache(device: Device) -> bool:
+    return re.fullmatch(r"bcache[0-9]+", device.name) is not None
+
+
+def activated_as(device: Device) -> str:
+    """Return GROUP/VOLUME as lvchange takes it, or "" for a hidden part and for a device that is no volume."""
+    is_pool = (names.lvm_names(map_name(device)) or ("",))[-1] in _POOL_LAYERS
+    return volume_name(device) if is_pool or not is_internal(device) else ""
+
+
+def stop_of(device: Device) -> Command:
+    """Return no command for a device that goes with another: a partition, or a hidden part of a volume."""
+    if volume_name(device):
+        return (*DEACTIVATE, volume) if (volume := activated_as(device)) else ()
+    if name := map_name(device):
+        return "dmsetup", "remove", name
+    if is_array(device):
+        return "mdadm", "--stop", device.path
+    if is_bcache(device):
+        return *_SHELL, f"echo 1 > /sys/block/{device.name}/bcache/stop"
+    return ("losetup", "-d", device.path) if device.name.removeprefix("loop").isdecimal() else ()
+
+
+def stop_of_cache(dev: DevNum) -> Command:
+    """Stop a cache of bcache, with all devices that it caches."""
+    return *_SHELL, f"echo 1 > /sys/dev/block/{dev}/bcache/set/stop"
