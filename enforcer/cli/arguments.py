@@ -170,6 +170,7 @@ def _umount(parser: Parser) -> None:
     do = parser.add_mutually_exclusive_group()
     do.add_argument("--plan", action="store_true", help="print the plan, and do nothing")
     do.add_argument("--confirm", metavar="DIGEST", help="run the plan only if it has this digest")
+    parser.add_argument("--release", action="store_true", help="also stop the unused layers below, to free its lease")
     parser.add_argument("--migrate", action="store_true", help="move its cluster resources to another node")
     parser.add_argument("--wait", type=float, default=120.0, metavar="SECONDS", help="limit per step (default: 120)")
     parser.add_argument("--json", action="store_true", help="print JSON")

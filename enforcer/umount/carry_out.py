@@ -167,18 +167,7 @@ class Run:
     def _command(self, command: Command, within_s: float) -> None:
         """Raises Failed."""
         self._tell(shown(command))
-        try:
-            code, said = run_unkilled(
-                command, within_s, env={"PATH": _PLACES, "LC_ALL": "C", PREPARING: "1"}, keep=_SAID
-            )
-        except TimeoutExpired:
-            kind = Hangs if command[0] == "umount" else Failed
-            raise kind(f"{shown(command)} does not end within {within_s:g} s") from None
-        except OSError as error:
-            raise Failed(f"{command[0]}: {error.strerror}") from None
-        if code:
-            text = from_bytes(said.strip().replace(b"\n", b"; "))
-            raise Failed(f"{shown(command)} fails: {text or f'exit code {code}'}")
+        run_command(command, within_s)
 
     def _take_back(self, outcome: Outcome) -> None:
         """In reverse. What fails is said, and the rest is taken back all the same."""
@@ -196,6 +185,20 @@ class Run:
                 except (Failed, OSError) as error:
                     self._tell(str(error))
                     outcome.left.append(shown(command))
+
+
+def run_command(command: Command, within_s: float) -> None:
+    """Raises Failed."""
+    try:
+        code, said = run_unkilled(command, within_s, env={"PATH": _PLACES, "LC_ALL": "C", PREPARING: "1"}, keep=_SAID)
+    except TimeoutExpired:
+        kind = Hangs if command[0] == "umount" else Failed
+        raise kind(f"{shown(command)} does not end within {within_s:g} s") from None
+    except OSError as error:
+        raise Failed(f"{command[0]}: {error.strerror}") from None
+    if code:
+        text = from_bytes(said.strip().replace(b"\n", b"; "))
+        raise Failed(f"{shown(command)} fails: {text or f'exit code {code}'}")
 
 
 def _holds(until: Until, within_s: float) -> bool:

@@ -4,10 +4,11 @@
 from __future__ import annotations
 
 import hashlib
-import shlex
 from dataclasses import dataclass
 
 from enforcer.model.escape import for_terminal, to_json
+from enforcer.model.resource import ResourceId
+from enforcer.storage.stack_commands import typed
 
 _SHOWN = 8192  # characters of a command
 _DIGITS = 16
@@ -19,7 +20,7 @@ Command = tuple[str, ...]
 
 def shown(command: Command) -> str:
     """A command as one would type it."""
-    return for_terminal(shlex.join(command), _SHOWN)
+    return for_terminal(typed(command), _SHOWN)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +45,17 @@ class Step:
 
 
 @dataclass(frozen=True, slots=True)
+class Release:
+    """What follows the umount, so that another node can have the disks. All texts are escaped."""
+
+    steps: tuple[Step, ...] = ()
+    layers: tuple[str, ...] = ()  # that the steps stop: "the md array /dev/md0"
+    keeps: tuple[str, ...] = ()  # a sentence for each reason that a lease will stay
+    stopped: frozenset[str] = frozenset()  # the layers, and the names of all devices that go with them
+    resources: frozenset[ResourceId] = frozenset()  # whose leases are to go
+
+
+@dataclass(frozen=True, slots=True)
 class Plan:
     """It can be carried out if nobody is left in the way. All texts are escaped."""
 
@@ -52,11 +64,17 @@ class Plan:
     in_the_way: tuple[str, ...] = ()  # what no step can end
     notes: tuple[str, ...] = ()
     mounts: tuple[int, ...] = ()  # ids of all that must be gone in the end
+    release: Release | None = None
+
+    @property
+    def all_steps(self) -> tuple[Step, ...]:
+        """Those of the umount, and then those of the release."""
+        return (*self.steps, *(self.release.steps if self.release else ()))
 
     @property
     def digest(self) -> str:
         """Another one if anything that will be done has changed. What is only worth knowing does not count."""
-        steps = [[*map(ascii, (s.command, s.undo, s.within_s, s.mount)), *s.affects] for s in self.steps]
+        steps = [[*map(ascii, (s.command, s.undo, s.within_s, s.mount)), *s.affects] for s in self.all_steps]
         text = to_json([self.target, steps, self.in_the_way, self.mounts])
         return hashlib.sha256(text.encode()).hexdigest()[:_DIGITS]
 

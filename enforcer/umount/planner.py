@@ -117,7 +117,7 @@ def make(tops: tuple[Mount, ...], scene: Scene, wish: Wish) -> Plan:
 def who(tops: tuple[Mount, ...], scene: Scene) -> tuple[str, ...]:
     """Who is in the way, in a few words each."""
     answer, users = _uses(places.with_those_below(tops, scene.mounts.own), scene)
-    return (*map(_user, users), *_by_the_kernel(answer))
+    return (*map(described, users), *_by_the_kernel(answer))
 
 
 def still_alive(tops: tuple[Mount, ...], scene: Scene) -> tuple[str, ...]:
@@ -252,9 +252,9 @@ def _resources_of(users: Collection[OwnerUse], proc: Path) -> Iterator[str]:
 def _not_units(users: Collection[OwnerUse], around: Collection[Owner]) -> Iterator[str]:
     for use in users:
         if use.owner in around:
-            yield f"{_user(use)}: this command runs in it; leave the directory, or end what you have started there"
+            yield f"{described(use)}: this command runs in it; leave the directory, or end what you have started there"
         elif use.owner.kind is not Kind.UNIT:
-            yield f"{_user(use)}: {_HOW.get(use.owner.kind, 'end it yourself')}"
+            yield f"{described(use)}: {_HOW.get(use.owner.kind, 'end it yourself')}"
 
 
 def _stops_nfs_server(stops: Stops, stop: Stop) -> bool:
@@ -269,7 +269,7 @@ def _by_the_kernel(answer: Answer, ending: Collection[kernel_uses.Kind] = ()) ->
     yield from answer.unnamed
 
 
-def _user(use: OwnerUse) -> str:
+def described(use: OwnerUse) -> str:
     """``login session 3 of user 1000 (4711 bash)``."""
     named = [f"{process.pid} {from_bytes(process.comm)}" for process in use.processes[:_NAMED]]
     more = f" and {len(use.processes) - _NAMED} more" if len(use.processes) > _NAMED else ""

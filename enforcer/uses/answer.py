@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
@@ -15,8 +16,8 @@ from enforcer.model.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.mounts import Mount
 from enforcer.storage.sysfs import Unreadable
-from enforcer.uses import managers, namespaces, sockets
-from enforcer.uses.kernel_uses import KernelUse, KernelUses
+from enforcer.uses import managers, namespaces, sockets, stack
+from enforcer.uses.kernel_uses import KernelUse, KernelUses, Kind
 from enforcer.uses.lookup import read
 from enforcer.uses.managers import Need
 from enforcer.uses.owners import Owner, owner
@@ -106,6 +107,19 @@ def find_uses(
     answer.unnamed = list(Unnamed(mounts, DiskAccess(root=root)).uses(all_of_it, found, answer.kernel))
     _unseen(answer, found, mounts)
     return answer
+
+
+def openers(dev: DevNum, mounts: Mounts, pids: Sequence[int], root: Path) -> tuple[list[OwnerUse], list[KernelUse]]:
+    """Find who has a device itself open, besides the filesystem and the maps on it."""
+    itself = Spread(frozenset(), frozenset({dev}))
+    uses, kernel = KernelUses(itself, mounts, root), list[KernelUse]()
+    for look in (uses.swap, uses.scsi_targets, uses.nvme_targets):
+        with contextlib.suppress(Unreadable):
+            kernel += look()
+    loops = (loop for loop in stack.loops(root, mounts.answers_at_once) if loop.device == dev)
+    kernel += (KernelUse(Kind.LOOP, loop.name, from_bytes(loop.file), loop.dev) for loop in loops)
+    found = Scan(_wanted(itself, mounts, frozenset()), root / "proc").look(pids)
+    return by_owner(each for each in found.using if each.devices), kernel
 
 
 def _wanted(spread: Spread, mounts: Mounts, bound: frozenset[bytes]) -> Wanted:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from enforcer.linux.run import TimeoutExpired, run
 from enforcer.linux.systemd import Systemd
@@ -22,6 +23,9 @@ from enforcer.storage.names import lvm_names
 from enforcer.storage.sysfs import Unreadable, device_dir, read_text
 from enforcer.uses.lookup import read
 from enforcer.uses.subject import Mounts, Spread, devices_of
+
+if TYPE_CHECKING:
+    from enforcer.cluster.manager.pacemaker_configuration import Managed
 
 WITHIN_S = 2.0
 _PLACES = "/usr/sbin:/usr/bin:/sbin:/bin"
@@ -108,20 +112,25 @@ def _needing(spread: Spread, mounts: Mounts, required: Mapping[str, Iterable[str
             yield Need(Manager.SYSTEMD, for_terminal(name))
 
 
+def configured(ask: Ask) -> tuple[Managed, ...]:
+    """Read the resources of the Pacemaker that runs here. Raises EnforcerError."""
+    from enforcer.cluster.manager.pacemaker import CONFIGURATION
+    from enforcer.cluster.manager.pacemaker_configuration import read_configuration
+    from enforcer.cluster.manager.pacemaker_xml import Unreadable as NoConfiguration
+
+    try:
+        return read_configuration(ask(CONFIGURATION)).managed
+    except NoConfiguration as error:
+        raise EnforcerError(str(error)) from None
+
+
 def resources(
     spread: Spread, mounts: Mounts, programs: Iterable[bytes], root: Path, ask: Ask = output
 ) -> Iterator[Need]:
     """Resources whose devices hold the filesystem. ``programs``: names of those that run. Raises EnforcerError."""
     if CIB_SERVERS.isdisjoint(programs):
         return
-    from enforcer.cluster.manager.pacemaker import CONFIGURATION
-    from enforcer.cluster.manager.pacemaker_configuration import read_configuration
-    from enforcer.cluster.manager.pacemaker_xml import Unreadable as NoConfiguration
-
-    try:
-        managed = read_configuration(ask(CONFIGURATION)).managed
-    except NoConfiguration as error:
-        raise EnforcerError(str(error)) from None
+    managed = configured(ask)
     devices = _holding(spread, mounts, root)
     volumes = {volume for dev in devices if (volume := _volume(root, dev))}
     for resource in managed:

@@ -2,7 +2,7 @@
 """``enforcer umount TARGET``: have everybody stopped who is in the way, and unmount it (docs/umount.md).
 
 The plan comes first. It is carried out if somebody says yes on the terminal, or if a script names its digest, and only
-if it would be the same by then.
+if it would be the same by then. With ``--release``, the plan goes on with the layers below.
 """
 
 from __future__ import annotations
@@ -12,22 +12,45 @@ import os
 import signal
 import sys
 from argparse import Namespace
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
+from enforcer._control_client import Client
 from enforcer.cli._places import directories
 from enforcer.cli.output import Output
 from enforcer.cli.verbs import uses
 from enforcer.model.errors import EnforcerError, Exit, PermissionRefused, UsageError
+from enforcer.model.escape import for_terminal
+from enforcer.model.findings import some
 
 if TYPE_CHECKING:
+    from enforcer.cli.release import Stacks
     from enforcer.storage.mounts import Mount
     from enforcer.umount.carry_out import Outcome
     from enforcer.umount.plan import Plan
     from enforcer.umount.planner import Scene
+    from enforcer.umount.releasing import Released
 
+_USUAL_WAIT_S = 120.0
+_MENTION_S = 5.0  # for the answer of the daemon
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+class _Planned(NamedTuple):
+    """``tops``: where the filesystem is mounted. ``stacks``: those below it, with ``--release``."""
+
+    plan: Plan
+    tops: tuple[Mount, ...]
+    stacks: Stacks | None = None
+
+
+class _Mention(NamedTuple):
+    """What keeps the lease after an umount without ``--release``, and the commands that end that."""
+
+    keeps: tuple[str, ...] = ()
+    commands: tuple[str, ...] = ()
 
 
 def run(options: Namespace, output: Output) -> int:
@@ -35,41 +58,77 @@ def run(options: Namespace, output: Output) -> int:
         raise UsageError("--wait takes seconds, more than 0", hint="enforcer umount --wait 300 /srv/db")
     if os.geteuid():
         raise PermissionRefused("only root can see all users of a filesystem, and unmount it", hint="sudo")
-    plan, tops = _plan(options)
+    planned = _plan(options)
+    plan, mention = planned.plan, _mention(planned, options)
     if options.plan:
-        _show(plan, options, output)
+        _show(plan, mention, options, output)
         return Exit.OK
     asks = not options.confirm and not options.json and sys.stdin.isatty() and sys.stdout.isatty()
     if asks:
-        _show(plan, options, output)
+        _show(plan, mention, options, output)
         if plan.in_the_way or not _yes():
             return Exit.FAILURE
         digest = plan.digest
-        plan, tops = _plan(options)
+        planned = _plan(options)
+        plan = planned.plan
     else:
         digest = options.confirm
     if not digest:
-        from enforcer.umount.plan import shown
-
-        _show(plan, options, output)
-        hint = shown(("enforcer", "umount", f"--confirm={plan.digest}", "--", options.target))
-        raise UsageError("without a terminal, --confirm must name the plan", hint=hint)
+        _show(plan, mention, options, output)
+        raise UsageError("without a terminal, --confirm must name the plan", hint=_confirming(plan, options))
     if digest != plan.digest:
-        _show(plan, options, output)
+        _show(plan, mention, options, output)
         raise EnforcerError("nothing was done: the plan differs from the confirmed one", hint="confirm the new one")
     if plan.in_the_way:
-        _show(plan, options, output)
+        _show(plan, mention, options, output)
         raise EnforcerError("nothing was done: no step can stop one of its users", hint="see the plan")
-    return _carry_out(plan, tops, options, output)
+    return _carry_out(planned, mention, options, output)
 
 
-def _plan(options: Namespace) -> tuple[Plan, tuple[Mount, ...]]:
+def _confirming(plan: Plan, options: Namespace) -> str:
+    """Make the command that carries out a plan. Each of these options changes the digest."""
+    from enforcer.umount.plan import shown
+
+    words = [f"--{name}" for name in ("release", "migrate") if getattr(options, name)]
+    words += [f"--wait={options.wait:g}"] * (options.wait != _USUAL_WAIT_S)
+    return shown(("enforcer", "umount", *words, f"--confirm={plan.digest}", "--", options.target))
+
+
+def _plan(options: Namespace) -> _Planned:
     from enforcer.umount import places, planner
+    from enforcer.umount.plan import Plan
 
     scene = _scene()
     subject = uses.subject(options.target, scene.mounts, scene.root)
+    if options.release:
+        from enforcer.cli import release
+
+        if below := release.unmounted(options.target, subject, scene):
+            stacks = release.Stacks(below, Client(options.socket), options.wait)
+            return _Planned(Plan(for_terminal(options.target), (), release=stacks.plan(scene)), (), stacks)
     tops = places.of(options.target, subject, scene.mounts, scene.root, (directories() or {}).values())
-    return planner.make(tops, scene, planner.Wish(options.wait, options.migrate)), tops
+    plan = planner.make(tops, scene, planner.Wish(options.wait, options.migrate))
+    if not options.release:
+        return _Planned(plan, tops)
+    stacks = release.Stacks(release.Below.of_mounts(tops, scene), Client(options.socket), options.wait)
+    return _Planned(replace(plan, release=stacks.plan(scene)), tops, stacks)
+
+
+def _mention(planned: _Planned, options: Namespace) -> _Mention:
+    """Say nothing if the daemon does not answer, because an umount needs none."""
+    if planned.stacks:
+        return _Mention()
+    from enforcer.cli import release
+
+    scene = _scene()
+    below = release.Below.of_mounts(planned.tops, scene)
+    with contextlib.suppress(EnforcerError):
+        if not below.is_plain(scene.root):
+            stacks = release.Stacks(below, Client(options.socket, timeout=_MENTION_S), options.wait)
+            found = stacks.plan(scene)
+            keeps = (*(f"{layer} runs on without --release" for layer in found.layers), *found.keeps)
+            return _Mention(keeps, tuple(stacks.later(found, scene.root)))
+    return _Mention()
 
 
 def _scene() -> Scene:
@@ -86,9 +145,9 @@ def _yes() -> bool:
         return False
 
 
-def _carry_out(plan: Plan, tops: tuple[Mount, ...], options: Namespace, output: Output) -> int:
+def _carry_out(planned: _Planned, mention: _Mention, options: Namespace, output: Output) -> int:
     from enforcer.umount import planner
-    from enforcer.umount.carry_out import Run, leave_directory
+    from enforcer.umount.carry_out import Outcome, Run, leave_directory
 
     def tell(text: str) -> None:
         if not options.json:
@@ -96,24 +155,45 @@ def _carry_out(plan: Plan, tops: tuple[Mount, ...], options: Namespace, output: 
                 output.line(text)
                 sys.stdout.flush()
 
+    plan, tops, stacks = planned
     leave_directory()
+    if stacks:
+        stacks.note_lines(Path("/"))
     with _noted_signals() as came:
-        outcome = Run(tell, lambda: bool(came), lambda: planner.who(tops, _scene())).carry_out(plan)
-    alive = () if outcome.why else planner.still_alive(tops, _scene())
+        run = Run(tell, lambda: bool(came), lambda: planner.who(tops, _scene()))
+        outcome = run.carry_out(plan) if tops else Outcome()
+        alive = planner.still_alive(tops, _scene()) if tops and not outcome.why else ()
+        if tops and not outcome.why:
+            tell(f"{plan.target} is unmounted")
+        released = None
+        if stacks and plan.release and not outcome.why:
+            released = stacks.carry_out(plan.release, _scene, tell, lambda: bool(came))
+    is_kept = bool(released and released.keeps)
     if options.json:
-        output.json({"schema": 1, **as_json(plan), "outcome": {**_outcome(outcome), "still_alive": alive}})
-        return Exit.FAILURE if outcome.why else Exit.OK
+        result = {**_outcome(outcome), "still_alive": alive, **_released(released)}
+        output.json({"schema": 1, **as_json(plan, mention.keeps), "outcome": result})
+        return Exit.FAILURE if outcome.why or is_kept else Exit.OK
     if outcome.why:
         for user in outcome.users:
             tell(f"in the way: {user}")
         for command in outcome.left:
             tell(f"still to be done: {command}")
         raise EnforcerError(f"{plan.target} is not unmounted: {outcome.why}", hint=_after(outcome))
-    tell(f"{plan.target} is unmounted")
-    for each in alive:
-        tell(f"but its lease stays here for now: {each}")
+    if released is None or is_kept:
+        for each in (*alive, *(released.keeps if released else mention.keeps)):
+            tell(f"but its lease stays here for now: {each}")
+    else:
+        tell(f"this node holds no lease for {plan.target}")
+    for command in mention.commands:
+        tell(f"to release it: {command}")
+    for command in stacks.mounts_again(Path("/")) if stacks and not is_kept else ():
+        tell(f"to mount it again, on any node: {command}")
     for command in outcome.left:
         tell(f"to undo it: {command}")
+    if stacks and released and is_kept:
+        left = f": {some(released.leases)}" if released.leases else ""
+        hint = f"end that, and then: {stacks.again(options.target, Path('/'))}"
+        raise EnforcerError(f"the lease of {plan.target} is not released{left}", hint=hint)
     return Exit.OK
 
 
@@ -136,42 +216,57 @@ def _noted_signals() -> Iterator[list[int]]:
             signal.signal(number, handler)
 
 
-def _show(plan: Plan, options: Namespace, output: Output) -> None:
+def _show(plan: Plan, mention: _Mention, options: Namespace, output: Output) -> None:
     if options.json:
-        output.json({"schema": 1, **as_json(plan), "outcome": None})
+        output.json({"schema": 1, **as_json(plan, mention.keeps), "outcome": None})
         return
-    for line in as_text(plan):
+    for line in as_text(plan, mention.keeps):
         output.line(line)
     sys.stdout.flush()
 
 
-def as_text(plan: Plan) -> Iterator[str]:
-    """The plan for people."""
+def as_text(plan: Plan, mentioned: Sequence[str] = ()) -> Iterator[str]:
+    """Yield the plan for people. ``mentioned``: what keeps the lease, for a plan without a release."""
     from enforcer.umount.plan import shown
 
-    yield f"To unmount {plan.target}:"
-    for number, step in enumerate(plan.steps, 1):
+    yield f"To {' and '.join(['unmount'] * bool(plan.steps) + ['release'] * bool(plan.release))} {plan.target}:"
+    for number, step in enumerate(plan.all_steps, 1):
         yield f"  {number}. {shown(step.command)}   (at most {step.within_s:g} s)"
         yield from (f"       {each}" for each in step.affects)
+    if plan.release and not plan.release.keeps:
+        yield (
+            "  then wait until its lease is released" if plan.release.resources else "  this node holds no lease for it"
+        )
     yield from (f"  not seen: {each}" for each in plan.notes)
     if plan.in_the_way:
         yield "It cannot be done while these are in the way:"
         yield from (f"  {each}" for each in plan.in_the_way)
+    if keeps := plan.release.keeps if plan.release else mentioned:
+        yield "As things are now, its lease will stay here:"
+        yield from (f"  {each}" for each in keeps)
     yield f"plan {plan.digest}"
 
 
-def as_json(plan: Plan) -> dict[str, object]:
-    """The form that enforcer(8) describes."""
+def as_json(plan: Plan, mentioned: Sequence[str] = ()) -> dict[str, object]:
+    """Make the form that enforcer(8) describes."""
     return {
         "target": plan.target,
         "digest": plan.digest,
         "steps": [
             {"command": step.command, "within_s": step.within_s, "affects": step.affects, "undo": step.undo}
-            for step in plan.steps
+            for step in plan.all_steps
         ],
         "in_the_way": plan.in_the_way,
         "unseen": plan.notes,
+        "keeps_lease": plan.release.keeps if plan.release else mentioned,
     }
+
+
+def _released(released: Released | None) -> dict[str, object]:
+    if released is None:
+        return {}
+    told = {"stopped": released.done, "leases_left": released.leases, "keeps_lease": released.keeps}
+    return {"released": not released.keeps, **told}
 
 
 def _outcome(outcome: Outcome) -> dict[str, object]:

@@ -1,0 +1,249 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Which layers ``enforcer umount --release`` stops, on a made-up node with the real look at sysfs and /proc."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from enforcer.model.errors import EnforcerError
+from enforcer.model.resource import DevNum, ResourceId
+from enforcer.model.volumes import volume_name
+from enforcer.storage import mounts
+from enforcer.storage.pools.zfs import Config
+from enforcer.umount import node_stacks, release
+from enforcer.umount.node_stacks import NodeStacks, Told
+from enforcer.umount.plan import Plan, Release, Step, shown
+from enforcer.umount.planner import Scene
+from enforcer.uses.namespaces import Namespace
+from enforcer.uses.subject import Mounts
+from tools.rig.disks import LabDisks
+from tools.rig.machine import Machine, lv_uuid
+
+A, B = ResourceId("wwn-0x5000c500a1b2c3d1"), ResourceId("wwn-0x5000c500a1b2c3d2")
+ARRAY = "mdadm --stop /dev/md0"
+
+
+class Node(Machine):
+    """``sda`` and ``sdb`` are leased. A volume on them has a lease of its own, unless ``is_whole``."""
+
+    def __init__(self, root: Path) -> None:
+        super().__init__(root)
+        self.disks, self.is_whole, self.told = LabDisks(root), False, {}
+        self.lun("sda", DevNum(8, 0), A.lun)
+        self.lun("sdb", DevNum(8, 16), B.lun)
+        self.maps, self.opened, self.mounted, self.system, self.cib = {}, [], [], {}, None
+        self.leases = {A: frozenset(), B: frozenset()}
+
+    def map(self, name, target, *lower, uuid=None):
+        uuid = lv_uuid(chr(97 + len(self.maps)), "".join(name.split("-")[2:])) if uuid is None else uuid
+        dev = self.dm(len(self.maps), name, uuid, *(self.maps.get(each, each) for each in lower))
+        self.disks.mapper.names[dev], self.disks.mapper.others[dev] = (name, uuid), target
+        self.maps[name] = f"dm-{dev.minor}"
+        return self
+
+    def array(self):
+        self.md(0, bytes(range(16)), "sda", "sdb")
+        self.is_whole = True
+        return self
+
+    def thin_pool(self, disk):
+        self.map("vg-pool_tmeta", "linear", disk).map("vg-pool_tdata", "linear", disk)
+        self.map("vg-pool-tpool", "thin-pool", "vg-pool_tmeta", "vg-pool_tdata")
+        self.map("vg-pool", "linear", "vg-pool-tpool").map("vg-flat", "linear", disk)
+        return self.map("vg-v", "thin", "vg-pool-tpool").map("vg-idle", "thin", "vg-pool-tpool")
+
+    def dev(self, name):
+        return self.number(self.maps.get(name, name))
+
+    def mount(self, name, target):
+        self.mounted.append(mounts.Mount(len(self.mounted) + 1, self.dev(name), target.encode(), "ext4", b"", b"rw"))
+        return self
+
+    def pacemaker(self, agent, **values):
+        pairs = "".join(f'<nvpair id="{name}" name="{name}" value="{value}"/>' for name, value in values.items())
+        resource = f'<primitive id="r" class="ocf" type="{agent}"><instance_attributes id="i">{pairs}'
+        self.cib = f"<configuration><resources>{resource}</instance_attributes></primitive></resources></configuration>"
+        self.process(9, "pacemaker-based", 1)
+        return self
+
+    def _cibadmin(self, _words):
+        if not self.cib:
+            raise EnforcerError("cibadmin fails with exit code 102")
+        return self.cib.encode()
+
+    def _as_told(self, device):
+        """Give a device the resources that the daemon would."""
+        own = tuple(ResourceId(each.lun) for each in device.resources)
+        if volume_name(device) and not self.is_whole:
+            own = tuple(ResourceId(each.lun, ("lv-flat" if "flat" in volume_name(device) else "lv-x",)) for each in own)
+        return replace(device, resources=own, below=(), system=self.system.get(device.dev, ""))
+
+    def look(self, ending=(), elsewhere=()):
+        for name, kernel_name in self.maps.items():
+            holders = len([*(self.dirs[kernel_name] / "holders").iterdir()])
+            is_mounted = any(each.dev == self.dev(name) for each in (*self.mounted, *elsewhere))
+            self.disks.mapper.opens[self.dev(name)] = holders + is_mounted + self.opened.count(name)
+        told = Told(tuple(map(self._as_told, self.ids().all())), self.leases, **self.told)
+        spaces = Namespace("mnt:[1]", 0, tuple(self.mounted)), Namespace("mnt:[2]", 7, tuple(elsewhere))
+        scene = Scene(Mounts(spaces), (9,) * (self.root / "proc/9").exists(), self.root)
+        return NodeStacks(told, scene, ending, self.disks, self._cibadmin)
+
+    def plan(self, name):
+        """Return the commands and the reasons for a filesystem on this device."""
+        self.mount(name, "/srv")
+        planned = release.plan([self.dev(name)], (), self.look([self.dev(name)]), 1.0)
+        self.mounted.pop()
+        return [shown(step.command) for step in planned.steps], [*planned.keeps]
+
+
+@pytest.fixture
+def node(tmp_path, monkeypatch):
+    monkeypatch.setattr(node_stacks, "_PROBE_S", 0)
+    return Node(tmp_path)
+
+
+def names(commands):
+    """Return the volumes that the commands deactivate, and the other commands."""
+    return [word for each in commands for word in (each.split()[3:] if each.startswith("lvchange") else [each])]
+
+
+def test_a_thin_volume_on_an_array_stops_from_the_top_with_the_idle_volumes_of_its_group(node):
+    commands, keeps = node.array().thin_pool("md0").plan("vg-v")
+    assert (names(commands), keeps) == (["vg/idle", "vg/v", "vg/pool", "vg/flat", ARRAY], [])
+    assert commands[0] == "lvchange -y -an vg/idle vg/v"
+
+
+def test_a_plain_volume_with_a_lease_of_its_own_stays_active_beside_a_pool_and_below_a_filesystem(node):
+    assert names(node.thin_pool("sda").plan("vg-v")[0]) == ["vg/idle", "vg/v", "vg/pool"]
+    assert node.plan("vg-flat") == node.plan("sdb") == ([], [])
+
+
+def test_a_group_that_is_leased_whole_stops_with_all_its_volumes_or_not_at_all(node):
+    node.is_whole = True
+    node.map("vg-a", "linear", "sda").map("vg-b", "linear", "sda").map("other-c", "linear", "sdb")
+    assert node.plan("vg-a") == (["lvchange -y -an vg/a vg/b"], [])
+    keeps = ["the volume group vg is not stopped: vg/b is mounted at /b"]
+    assert node.mount("vg-b", "/b").plan("vg-a") == ([], keeps)
+
+
+def test_a_pool_with_a_second_volume_in_use_runs_on_with_all_below_it(node):
+    keeps = ["the thin pool vg/pool is not stopped: vg/idle is mounted at /second"]
+    assert node.array().thin_pool("md0").mount("vg-idle", "/second").plan("vg-v") == ([], keeps)
+
+
+def test_a_use_that_only_the_kernel_counts_keeps_the_array_but_not_the_pool_beside_it(node):
+    node.array().thin_pool("md0").opened.append("vg-flat")
+    commands, (keeps,) = node.plan("vg-v")
+    assert names(commands) == ["vg/idle", "vg/v", "vg/pool"] and "is not stopped: vg/flat is open" in keeps
+
+
+def test_a_copy_of_the_mount_in_another_namespace_keeps_the_stack_after_the_umount(node):
+    copy = node.array().mount("md0", "/srv").mounted.pop()
+    planned = release.plan([copy.dev], (), node.look(elsewhere=[copy]), 1.0)
+    assert not planned.steps and planned.keeps[0].endswith("/dev/md0 is mounted at /srv in another mount namespace")
+
+
+def test_an_encrypted_device_below_the_filesystem_is_closed_but_one_beside_it_is_a_use(node):
+    node.thin_pool("sda").map("secret", "crypt", "vg-v", uuid="CRYPT-LUKS2-1-secret")
+    assert names(node.plan("secret")[0]) == ["dmsetup remove secret", "vg/idle", "vg/v", "vg/pool"]
+    assert node.plan("vg-idle") == ([], ["the thin pool vg/pool is not stopped: /dev/mapper/secret lies on it"])
+
+
+def test_multipath_maps_and_partitions_stay_below_a_plain_map_and_an_array(node):
+    node.map("mpatha", "multipath", "sda", uuid="mpath-35000c500a1b2c3d1")
+    node.disks.mapper.multipath[node.dev("mpatha")] = [node.dev("sda")]
+    assert node.map("hand", "linear", "mpatha", uuid="").plan("hand") == (["dmsetup remove hand"], [])
+    node.md(0, bytes(16), "sdb")
+    node.part("md0", 1, "259:0", name="md0p1"), node.part("md0", 2, "259:1", name="md0p2")
+    assert node.plan("md0p1") == ([ARRAY], [])
+    assert node.mount("md0p2", "/b").plan("md0p1")[0] == []
+
+
+@pytest.mark.parametrize(("target", "parts"), [("raid", "rmeta_0 rimage_0"), ("cache", "corig cdata cmeta")])
+def test_a_raid_or_cached_volume_stops_with_its_parts(node, target, parts):
+    for part in parts.split():
+        node.map(f"vg-v_{part}", "linear", "sda")
+    assert node.map("vg-v", target, *node.maps).plan("vg-v") == (["lvchange -y -an vg/v"], [])
+
+
+def test_a_snapshot_is_not_stopped_while_its_origin_is_in_use(node):
+    node.map("vg-v-real", "linear", "sda").map("vg-s-cow", "linear", "sda")
+    node.map("vg-v", "snapshot-origin", "vg-v-real").map("vg-s", "snapshot", "vg-v-real", "vg-s-cow")
+    assert names(node.plan("vg-s")[0]) == ["vg/s", "vg/v"]
+    assert node.mount("vg-v", "/origin").plan("vg-s")[0] == []
+
+
+def test_a_bcache_takes_its_cache_along_unless_another_device_has_it_too(node):
+    node.write(node.dirs["sdb"] / "bcache/set/stop", "")
+    node.virtual("bcache0", "251:0"), node.stack("bcache0", "sda", "sdb")
+    stop = "echo 1 > /sys/block/bcache0/bcache/stop"
+    assert node.plan("bcache0")[0] == [stop, "echo 1 > /sys/dev/block/8:16/bcache/set/stop"]
+    node.virtual("bcache1", "251:128"), node.stack("bcache1", "sdb")
+    assert node.plan("bcache0")[0] == [stop]
+
+
+def test_a_stack_without_a_lease_here_an_outdated_one_and_the_systems_are_left_alone(node):
+    node.array()
+    node.system = {node.dev("md0"): "holds /var"}
+    assert node.plan("md0") == (
+        [],
+        ["the md array /dev/md0 is not stopped: the system needs /dev/md0, which holds /var"],
+    )
+    node.system, node.told = {}, {"outdated": frozenset({"/dev/md0"})}
+    assert node.plan("md0")[0] == [] and "is outdated" in node.plan("md0")[1][0]
+    node.told = {}
+    assert node.plan("md0") == ([ARRAY], [])
+    node.leases = {}
+    assert node.plan("md0") == ([], [])
+
+
+def test_a_disk_as_the_target_stops_nothing_and_names_what_lies_on_it(node):
+    planned = release.plan([node.array().dev("sda")], (), node.look(), 1.0)
+    assert (planned.steps, planned.keeps) == ((), ("/dev/md0 lies on it",))
+
+
+@pytest.mark.parametrize(
+    ("agent", "values", "stopped"),
+    [
+        ("LVM-activate", {"vgname": "vg"}, []),
+        ("Filesystem", {"device": "/dev/vg/v"}, []),
+        ("Filesystem", {"device": "/dev/mapper/vg-idle"}, []),
+        ("Raid1", {"raiddev": "/dev/md0"}, ["vg/idle", "vg/v", "vg/pool", "vg/flat"]),
+        ("mdraid", {"md_dev": "/dev/md/0"}, ["vg/idle", "vg/v", "vg/pool", "vg/flat"]),
+    ],
+)
+def test_what_pacemaker_manages_or_needs_runs_on(node, agent, values, stopped):
+    commands, keeps = node.array().thin_pool("md0").pacemaker(agent, **values).plan("vg-v")
+    assert names(commands) == stopped and len(keeps) == 1 and "Pacemaker manages it (cluster resource r)" in keeps[0]
+
+
+def test_a_stack_beside_pacemakers_stops_unless_its_agent_has_started_it_or_it_does_not_answer(node):
+    assert node.array().pacemaker("LVM-activate", vgname="other").plan("md0") == ([ARRAY], [])
+    node.told = {"by_pacemaker": frozenset({A})}
+    assert node.plan("md0") == ([], ["the md array /dev/md0 is not stopped: Pacemaker has started it"])
+    node.told, node.cib = {}, None
+    assert node.plan("md0")[0] == [] and "Pacemaker does not tell" in node.plan("md0")[1][0]
+
+
+def test_a_zfs_pool_is_exported_with_its_last_dataset_unless_it_is_pacemakers(node, monkeypatch):
+    def plan():
+        look = node.look([DevNum(0, 50)])
+        planned = release.plan((), [*look.zfs_pools(["tank"])], look, 1.0)
+        return [shown(step.command) for step in planned.steps], planned.keeps, planned.resources
+
+    monkeypatch.setattr(node.disks.zfs, "all", lambda: {b"tank": Config(None, (b"/dev/sda",))})
+    monkeypatch.setattr(mounts, "node", lambda *_: [node.dev("sda")])
+    node.mounted = [mounts.Mount(n, DevNum(0, 50 + n), b"/%d" % n, "zfs", b"tank/%d" % n, b"rw") for n in range(2)]
+    assert plan() == ([], ("the ZFS pool tank is not exported: tank/1 is mounted at /1",), {A})
+    node.mounted.pop()
+    assert plan() == (["zpool export tank"], (), {A})
+    assert node.pacemaker("ZFS", pool="tank") and plan()[0] == []
+
+
+def test_the_digest_covers_the_steps_of_the_release_but_not_its_reasons():
+    plain = Plan("/srv", (Step(("umount", "/srv"), 1.0),))
+    assert replace(plain, release=Release(keeps=("a use",))).digest == plain.digest
+    assert replace(plain, release=Release((Step(("mdadm", "--stop"), 1.0),))).digest != plain.digest
