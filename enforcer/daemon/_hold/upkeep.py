@@ -25,6 +25,7 @@ from enforcer.daemon._hold.new_luns import NewLuns
 from enforcer.daemon._hold.note_file import NoteFile
 from enforcer.daemon.control import Answer
 from enforcer.daemon.reporting._look_results import LookResults
+from enforcer.linux import reserve
 from enforcer.linux.distribution import text_of
 from enforcer.model.disk_facts import HOME
 from enforcer.model.errors import EnforcerError
@@ -91,6 +92,7 @@ class Upkeep:
         self._is_on = False
         self._rest_until_s = 0.0
         self._told: set[str] = set()
+        self._lacks_room = False  # for the files of the last look, so the next one is due
         self._results = LookResults(CODE, "which stacks the next boot starts")
 
     @property
@@ -133,7 +135,7 @@ class Upkeep:
         clock, before, again_s = asyncio.get_running_loop().time, None, 0.0
         while self._is_used:
             now = await self._inputs()
-            if (now != before or clock() >= again_s) and clock() >= self._rest_until_s:
+            if (now != before or clock() >= again_s or self._lacks_room) and clock() >= self._rest_until_s:
                 before, again_s = now, clock() + _AGAIN_S
                 await self._next_look()
             if self._is_lone:
@@ -185,9 +187,11 @@ class Upkeep:
             await self._done.wait()
 
     async def _update(self) -> None:
+        self._lacks_room = False
         try:
             found = await self._findings()
         except OSError as error:
+            self._lacks_room = error.errno in reserve.FULL
             said = f"cannot check or update the hold: {error.filename}: {error.strerror}"
             found = [finding(CODE, "", said, f"fix that, then: {COMMAND}")]
         except Exception as error:  # no file may end the daemon
