@@ -12,7 +12,7 @@ from enforcer.model.plural import counted
 
 Status = Mapping[str, object]
 SENTENCE = 1024
-_COMMAND = 440  # two of them fit into a sentence
+_COMMAND = 380  # two of them fit into a sentence, with the advice for a new start
 #: The lists whose entries have a ``subject`` and a ``message``, and the code of each.
 _LISTS = {
     "conflicts": "two-writers",
@@ -52,6 +52,12 @@ def _outdated(stack: Status) -> Finding:
         stop, discard = (f"see outdated[].{key} of enforcer status --json" for key in ("stop", "discard"))
     loss = "reset this node, which loses all its" if stack.get("discard_resets") else "lose its"
     remedy = f"stop it before its next use: {stop}; or, to write least, {loss} unwritten data: {discard}"
+    remedy += "; then start it again with enforcer mount DIRECTORY if fstab has its line"
+    if start := text(stack, "start", SENTENCE + 1):
+        is_short = len(remedy) + len(start) < SENTENCE - 20
+        remedy += f", or else with: {start if is_short else 'see outdated[].start of enforcer status --json'}"
+    else:
+        remedy += ", or else as it was started"
     return finding("outdated-stack", text(stack, "stack"), text(stack, "message", SENTENCE), remedy)
 
 

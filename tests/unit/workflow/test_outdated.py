@@ -137,10 +137,19 @@ def test_a_thin_pool_with_a_mounted_volume_is_one_stack_that_is_stopped_from_the
     stop = "umount -A /dev/mapper/vg-v && lvchange -y -an vg/v && lvchange -y -an vg/pool"
     wipe = "dmsetup wipe_table --noflush --nolockfs vg-pool_tmeta vg-pool_tdata"
     assert found.subject == "vg/pool" and found.message.startswith("the thin pool vg/pool is outdated")
-    assert (
-        found.remedy
-        == f"stop it before its next use: {stop}; or, to write least, lose its unwritten data: {wipe} && {stop}"
-    )
+    assert found.remedy.split("; ") == [
+        f"stop it before its next use: {stop}",
+        f"or, to write least, lose its unwritten data: {wipe} && {stop}",
+        "then start it again with enforcer mount DIRECTORY if fstab has its line, or else with: "
+        "lvchange -ay -K vg/pool && lvchange -ay -K vg/v",
+    ]
+
+
+def test_an_array_is_started_again_by_its_uuid_before_the_volume_on_it(standby: Standby) -> None:
+    standby.md(0, bytes(range(16)), "sda", "sdb")
+    standby.map(0, "vg-v", lv_uuid("v"), "linear", "md0")
+    assemble = f"mdadm --assemble /dev/md0 --uuid={bytes(range(16)).hex()}"
+    assert [each["start"] for each in standby.hears()] == [f"{assemble} && lvchange -ay -K vg/v"]
 
 
 def test_under_a_lease_of_the_whole_disk_the_kernel_passes_only_the_plain_volume_and_asks_about_lvm(standby) -> None:
@@ -163,6 +172,7 @@ def test_what_lies_on_an_array_is_stopped_before_it_and_only_a_reset_writes_less
     (stack,) = standby.hears()
     assert stack["stop"] == "umount -A /dev/mapper/secret && dmsetup remove secret && mdadm --stop /dev/md0"
     assert (stack["stack"], stack["discard"], stack["discard_resets"]) == ("/dev/md0", RESET, True)
+    assert stack["start"] == ""  # only its owner knows the key
 
 
 def test_a_bcache_is_stopped_through_sysfs(standby: Standby) -> None:
@@ -194,7 +204,8 @@ def test_a_zfs_pool_is_outdated_until_it_is_imported_again(standby: Standby, mon
     monkeypatch.setattr(standby.disks.zfs, "all", lambda: {b"tank": Config(zfs_pool(1, b"tank"), (b"/dev/sda",))})
     monkeypatch.setattr("enforcer.storage.mounts.node", lambda *_: [SDA])
     standby.write("proc/spl/kstat/zfs/tank/iostats", "31 1 0x01 18 4896 100 200\n")
-    assert [each["stop"] for each in standby.hears()] == ["zpool export tank"]
+    (stack,) = standby.hears()
+    assert (stack["stop"], stack["start"]) == ("zpool export tank", "zpool import -o cachefile=none tank")
     standby.write("proc/spl/kstat/zfs/tank/iostats", "31 1 0x01 18 4896 100 300\n")
     assert standby.listed()
     standby.write("proc/spl/kstat/zfs/tank/iostats", "47 1 0x01 18 4896 400 500\n")

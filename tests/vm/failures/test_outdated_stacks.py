@@ -134,7 +134,7 @@ class Pair:
 
     def remedies(self, key: str) -> tuple[str, str]:
         """Take the two commands out of the sentence that an administrator reads."""
-        ordinary, least = self.findings(self.two)[self.name(key)]["remedy"].split("; or, ")
+        ordinary, least, _ = self.findings(self.two)[self.name(key)]["remedy"].split("; ")
         return ordinary.split(": ", 1)[1], least.split(": ", 1)[1]
 
     def has_new_file(self, key: str) -> None:
