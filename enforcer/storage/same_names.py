@@ -16,6 +16,7 @@ each of its uevents. So the others of its name are found without another look at
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import threading
@@ -57,6 +58,7 @@ class SameNames:
         self._disks: dict[str, _Disk] = {}  # by kernel name
         self._called: defaultdict[str, set[str]] = defaultdict(set)  # LUN name -> kernel names
         self._complete = False
+        self._most = 0  # with more disks than that, some may have gone
 
     def look_again(self) -> None:
         """Events were lost, or everything is to be looked at: disks that are not known yet are sought."""
@@ -69,6 +71,9 @@ class SameNames:
         with self._lock:
             if not self._complete:
                 self._find_all()
+            elif len(self._disks) > self._most:
+                with contextlib.suppress(sysfs.Unreadable):  # that is not this disk's trouble
+                    self._forget_gone()
             own = self._note(directory, said)
             for name in sorted(self._called[said.lun] - {own.name}):
                 other = self._anew(name, said.lun) if _difference(own, self._disks[name]) else None
@@ -78,12 +83,17 @@ class SameNames:
         return ""
 
     def _find_all(self) -> None:
+        for name in self._forget_gone() - self._disks.keys():
+            self._look(name)
+        self._complete = True
+
+    def _forget_gone(self) -> set[str]:
+        """Return the disks that are there."""
         there = {name for name in sysfs.children(f"{self._root}/sys/block") if not _NO_DISKS.fullmatch(name)}
         for name in self._disks.keys() - there:
             self._forget(name)
-        for name in there - self._disks.keys():
-            self._look(name)
-        self._complete = True
+        self._most = 2 * len(there)
+        return there
 
     def _look(self, name: str) -> None:
         directory = Path(os.path.realpath(self._root / "sys/block" / name))
@@ -114,6 +124,8 @@ class SameNames:
     def _forget(self, name: str) -> None:
         if (old := self._disks.pop(name, None)) is not None:
             self._called[old.said.lun].discard(name)
+            if not self._called[old.said.lun]:
+                del self._called[old.said.lun]
 
 
 def in_this_machine(directory: Path, said: Hardware) -> bool:

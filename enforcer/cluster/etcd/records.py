@@ -248,7 +248,7 @@ def read_turn(layout: Layout, kv: KeyValue) -> tuple[str, str, int]:
     (lun,) = layout.parts(kv.key, layout.turns, 1)
     value = read_value(kv)
     base = value.get("base")
-    return lun, _text(kv, value, "node"), kv.mod_revision + (base if isinstance(base, int) else 0)
+    return lun, intern(_text(kv, value, "node")), kv.mod_revision + (base if isinstance(base, int) else 0)
 
 
 class Fence(NamedTuple):

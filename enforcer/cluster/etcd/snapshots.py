@@ -234,6 +234,8 @@ class Snapshots:
         facts = self._fences.read(records.below[layout.fences])
         present = dict(zip(sessions, self._sessions.read(sessions), strict=True))
         stored = self._leases.read(records.below[layout.resources])
+        for lun in self._holders.keys() - {each.lease.resource.lun for each in stored}:
+            del self._holders[lun]
         damaged = self._read_conflicts(records.below[layout.conflicts])
         damaged |= {s.lease.holder.node: s.key for s in stored if s.lease.holder.boot_id == UNREADABLE}
         damaged |= {holder.node: pair.key for pair, holder in present.items() if holder.boot_id == UNREADABLE}

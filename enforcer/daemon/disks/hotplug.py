@@ -112,6 +112,8 @@ class Hotplug:
                 continue
             if event.action == "remove":
                 self._due.pop(event.dev, None)
+                self._heard_at.pop(event.dev, None)
+                self._partitions.forget(event.dev)
                 self._devices.forget(event.dev)
             elif event.media_or_table_changed:
                 self.look_soon(event.dev, added=event.action == "add")

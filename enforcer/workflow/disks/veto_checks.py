@@ -48,6 +48,7 @@ from enforcer.workflow.disks._owner_facts import EVICTED, OwnerFacts, Told, late
 from enforcer.workflow.disks.clean_releases import CleanReleases
 from enforcer.workflow.disks.copies import or_a_copy
 from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.gone_luns import GoneLuns
 from enforcer.workflow.disks.use_counts import Uses
 
 MARKS = Patience(4.0, step="the marks of {}")  # each time that a disk is looked at
@@ -97,10 +98,16 @@ class Vetoes:
         self._owner_facts = OwnerFacts(store, node)
         self._scans = Scans(devices.uses.older, uses, devices.use_of)
         self._let_go: dict[str, dict[ResourceId, dict[str, Silence]]] = {}  # by LUN
+        self._gone_luns = GoneLuns(devices)
         self._first_seen_s: dict[Sighting, float] = {}  # of the marks that must stand still
         self._cleared_until_s: dict[Sighting, float] = {}
         self.grants = 0  # counts them
         self.cleans = CleanReleases(store, devices, disks)
+
+    def forget_gone(self) -> None:
+        """Forget who has let go of the LUNs that no node has any more."""
+        for lun in self._gone_luns.among(self._let_go):
+            del self._let_go[lun]
 
     def heard(self, lun: str, before: OnLun, now: OnLun) -> None:
         """What others hold of a LUN has changed: whose lease is gone, has let go or is proven silent."""

@@ -20,6 +20,7 @@ from enforcer.model.resource import ResourceId
 from enforcer.model.steps import Steps
 
 LAST_TRY_S = 3.0  # with less left there is no point in asking a store that has just been silent
+_SILENCE_NS = 60 * 10**9  # a silence only answers callers who came before it, and none waits so long
 _BEHIND = "its turn after {}"
 
 
@@ -77,6 +78,7 @@ class Turns:
         async with contextlib.AsyncExitStack() as stack:
             for lun in sorted({r.lun for r in resources}):
                 lock = self._locks.setdefault(lun, asyncio.Lock())
+                stack.callback(self._forget_if_idle, lun)
                 steps = request_clock.own_steps()
                 wait = stack.enter_async_context(lock)
                 if queued := lock.locked() or self._waiting[lun]:
@@ -91,6 +93,11 @@ class Turns:
                     self._last[lun].next = turn
                 self._last[lun] = turn
             yield
+
+    def _forget_if_idle(self, lun: str) -> None:
+        if lun in self._locks and not self._locks[lun].locked() and not self._waiting[lun]:
+            del self._locks[lun], self._waiting[lun]
+            self._last.pop(lun, None)
 
     def wanted(self, lun: str) -> bool:
         """Tell whether somebody waits for the turn on this LUN."""
@@ -112,5 +119,7 @@ class Turns:
                 return denied
         outcome = await store.acquire(claims, facts, budget_s=max(0.0, left_s))
         if isinstance(outcome, Denied) and outcome.standing is Standing.UNKNOWN:
+            old_ns = self.now_ns() - _SILENCE_NS
+            self._silences = {lun: each for lun, each in self._silences.items() if each[0] > old_ns}
             self._silences.update((lun, (self.now_ns(), outcome)) for lun in luns)
         return outcome

@@ -61,6 +61,7 @@ class StoreComparison:
                 self._freshness.outdated({lun})
             if len(self._others.changed) >= PORTION:
                 self._ledger.publish()
+        self._vetoes.forget_gone()
         self._freshness.outdated(self._freshness.had_by_others(turns, self._client.me.node))
         self._ledger.publish()
         return everything
