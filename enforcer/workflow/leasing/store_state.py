@@ -24,8 +24,8 @@ class StoreState:
     no_session: bool = False  # it answers, but this node has no live session
     _is_wanted: bool = False
     _pause: asyncio.Timeout | None = field(default=None, init=False)
-    _next_round: asyncio.Event = field(default_factory=asyncio.Event, init=False)  # each is set at the round's end
-    _this_round: asyncio.Event = field(default_factory=asyncio.Event, init=False)
+    _next_round: asyncio.Event = field(default_factory=asyncio.Event, init=False, compare=False)  # set at its end
+    _this_round: asyncio.Event = field(default_factory=asyncio.Event, init=False, compare=False)
 
     def hurry(self) -> None:
         """Have the next look begin at once."""
