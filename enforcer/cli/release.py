@@ -120,8 +120,8 @@ def _device(told: Mapping[str, object]) -> Device:
 class Stacks:
     """Plans the release of what lies below some devices. Methods raise EnforcerError."""
 
-    def __init__(self, below: Below, client: Client, within_s: float) -> None:
-        self._below, self._client, self._within_s = below, client, within_s
+    def __init__(self, below: Below, client: Client, within_s: float, root: Path) -> None:
+        self._below, self._client, self._within_s, self._root = below, client, within_s, root
         self._tops: dict[DevNum, Device] | None = None
 
     def plan(self, scene: Scene, *, is_unmounted: bool = False) -> Release:
@@ -139,12 +139,12 @@ class Stacks:
         pools = [*node.zfs_pools([*dict.fromkeys(filter(None, map(zfs_pool_of, below.mounts)))])]
         return release.plan(tops, pools, node, self._within_s)
 
-    def note_lines(self, root: Path) -> None:
+    def note_lines(self) -> None:
         """Have the daemon note the layers while they run. A line may be newer than its last look."""
-        for line in filter(None, (line_of(os.fsdecode(mount.target), root) for mount in self._below.mounts)):
+        lines = (line_of(os.fsdecode(mount.target), self._root) for mount in self._below.mounts)
+        if line := next(filter(None, lines), None):  # one look is for all lines
             with contextlib.suppress(EnforcerError):
                 self._client.ask("hold-layers", {"device": line.disk, "anew": True})
-            return
 
     def carry_out(
         self, confirmed: Release, scene: Callable[[], Scene], tell: Callable[[str], None], ended: Callable[[], bool]
@@ -157,33 +157,33 @@ class Stacks:
         releasing = Releasing(plan, lambda: ask(self._client), run_command, tell, ended)
         return releasing.carry_out(confirmed, self._within_s)
 
-    def later(self, planned: Release, root: Path) -> Iterator[str]:
+    def later(self, planned: Release) -> Iterator[str]:
         """Yield the commands that carry out a release after an umount without it."""
         for mount in self._filesystems():
-            if (top := self._top(mount, root)) and release.name_of(top) in planned.stopped:
-                yield self._command(mount, root)
+            if (top := self._top(mount)) and release.name_of(top) in planned.stopped:
+                yield self._command(mount)
         yield from (shown(step.command) for step in planned.steps if step.command[0] == "zpool")
 
-    def again(self, typed: str, root: Path) -> str:
+    def again(self, typed: str) -> str:
         """Return the commands for another try of a release."""
-        commands = [self._command(mount, root) for mount in self._filesystems()]
+        commands = [self._command(mount) for mount in self._filesystems()]
         return "; ".join(dict.fromkeys(filter(None, commands))) or shown((*_RELEASE, typed))
 
-    def mounts_again(self, root: Path) -> Iterator[str]:
+    def mounts_again(self) -> Iterator[str]:
         """Yield the commands that start the stacks and mount their lines."""
         for mount in reversed(self._filesystems()):
-            if line := line_of(os.fsdecode(mount.target), root):
+            if line := line_of(os.fsdecode(mount.target), self._root):
                 yield shown(("enforcer", "mount", line.target))
 
     def _filesystems(self) -> list[Mount]:
         return [*{mount.dev: mount for mount in self._below.mounts}.values()]
 
-    def _top(self, mount: Mount, root: Path) -> Device | None:
-        return (self._tops or {}).get(next(iter(devices_of(root, mount)), mount.dev))
+    def _top(self, mount: Mount) -> Device | None:
+        return (self._tops or {}).get(next(iter(devices_of(self._root, mount)), mount.dev))
 
-    def _command(self, mount: Mount, root: Path) -> str:
+    def _command(self, mount: Mount) -> str:
         """Once it is unmounted, only fstab tells the device of a directory."""
-        directory, top = os.fsdecode(mount.target), self._top(mount, root)
+        directory, top = os.fsdecode(mount.target), self._top(mount)
         if pool := zfs_pool_of(mount):
             return shown(("zpool", "export", pool))
-        return shown((*_RELEASE, directory if line_of(directory, root) else file_of(top))) if top else ""
+        return shown((*_RELEASE, directory if line_of(directory, self._root) else file_of(top))) if top else ""

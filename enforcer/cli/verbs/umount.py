@@ -104,13 +104,13 @@ def _plan(options: Namespace) -> _Planned:
         from enforcer.cli import release
 
         if below := release.unmounted(options.target, subject, scene):
-            stacks = release.Stacks(below, Client(options.socket), options.wait)
+            stacks = release.Stacks(below, Client(options.socket), options.wait, scene.root)
             return _Planned(Plan(for_terminal(options.target), (), release=stacks.plan(scene)), (), stacks)
     tops = places.of(options.target, subject, scene.mounts, scene.root, (directories() or {}).values())
     plan = planner.make(tops, scene, planner.Wish(options.wait, options.migrate))
     if not options.release:
         return _Planned(plan, tops)
-    stacks = release.Stacks(release.Below.of_mounts(tops, scene), Client(options.socket), options.wait)
+    stacks = release.Stacks(release.Below.of_mounts(tops, scene), Client(options.socket), options.wait, scene.root)
     return _Planned(replace(plan, release=stacks.plan(scene)), tops, stacks)
 
 
@@ -124,10 +124,10 @@ def _mention(planned: _Planned, options: Namespace) -> _Mention:
     below = release.Below.of_mounts(planned.tops, scene)
     with contextlib.suppress(EnforcerError):
         if not below.is_plain(scene.root):
-            stacks = release.Stacks(below, Client(options.socket, timeout=_MENTION_S), options.wait)
+            stacks = release.Stacks(below, Client(options.socket, timeout=_MENTION_S), options.wait, scene.root)
             found = stacks.plan(scene)
-            keeps = (*(f"{layer} runs on without --release" for layer in found.layers), *found.keeps)
-            return _Mention(keeps, tuple(stacks.later(found, scene.root)))
+            keeps = (*(f"{layer} still runs" for layer in found.layers), *found.keeps)
+            return _Mention(keeps, tuple(stacks.later(found)))
     return _Mention()
 
 
@@ -158,7 +158,7 @@ def _carry_out(planned: _Planned, mention: _Mention, options: Namespace, output:
     plan, tops, stacks = planned
     leave_directory()
     if stacks:
-        stacks.note_lines(Path("/"))
+        stacks.note_lines()
     with _noted_signals() as came:
         run = Run(tell, lambda: bool(came), lambda: planner.who(tops, _scene()))
         outcome = run.carry_out(plan) if tops else Outcome()
@@ -183,16 +183,16 @@ def _carry_out(planned: _Planned, mention: _Mention, options: Namespace, output:
         for each in (*alive, *(released.keeps if released else mention.keeps)):
             tell(f"but its lease stays here for now: {each}")
     else:
-        tell(f"this node holds no lease for {plan.target}")
+        tell("its lease is released" if plan.release and plan.release.resources else "this node holds no lease for it")
     for command in mention.commands:
         tell(f"to release it: {command}")
-    for command in stacks.mounts_again(Path("/")) if stacks and not is_kept else ():
+    for command in stacks.mounts_again() if stacks and not is_kept else ():
         tell(f"to mount it again, on any node: {command}")
     for command in outcome.left:
         tell(f"to undo it: {command}")
     if stacks and released and is_kept:
         left = f": {some(released.leases)}" if released.leases else ""
-        hint = f"end that, and then: {stacks.again(options.target, Path('/'))}"
+        hint = f"end that, and then: {stacks.again(options.target)}"
         raise EnforcerError(f"the lease of {plan.target} is not released{left}", hint=hint)
     return Exit.OK
 
@@ -244,6 +244,7 @@ def as_text(plan: Plan, mentioned: Sequence[str] = ()) -> Iterator[str]:
     if keeps := plan.release.keeps if plan.release else mentioned:
         yield "As things are now, its lease will stay here:"
         yield from (f"  {each}" for each in keeps)
+        yield from () if plan.release else ["  --release also stops the layers that are unused"]
     yield f"plan {plan.digest}"
 
 

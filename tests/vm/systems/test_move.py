@@ -115,7 +115,7 @@ def test_a_thin_volume_on_md_moves_there_and_back_twice_with_its_data(site):
 def test_without_the_option_the_stack_runs_on_and_the_advised_command_releases_it(site):
     one, _ = site.nodes
     said = umount(site, one, "/srv/thin")
-    assert "the thin pool data/pool runs on" in said and "to release it: enforcer umount --release /srv/thin" in said
+    assert "the thin pool data/pool still runs" in said and "to release it: enforcer umount --release /srv/thin" in said
     assert said.endswith("exit 0") and site.stacks(one) >= {"data-pool-tpool", "md:data"} and site.lab.etcd.leases()
     site.sh(one, "lvchange -ay data/flat; systemd-run --unit=reader sh -c 'exec sleep infinity < /dev/data/flat'")
     said = umount(site, one, "--release /srv/thin")

@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What ``enforcer umount`` prints and returns about the lease. The node, its daemon and its tools are made up."""
+
+from __future__ import annotations
+
+import json
+import shlex
+
+import pytest
+from lab_release import A, B, Node
+
+from enforcer._control_client import Client
+from enforcer.cli import release
+from enforcer.cli.main import main
+from enforcer.cli.verbs import umount, uses
+from enforcer.model.errors import NotListening
+from enforcer.umount import carry_out, places, planner, releasing
+from enforcer.umount.plan import Plan, Step
+from enforcer.uses.subject import Subject
+
+
+class Holder(Node):
+    """A thin volume on an array is mounted at /srv. The leases go with the array."""
+
+    def __init__(self, root):
+        super().__init__(root)
+        self.array().thin_pool("md0").mount("vg-v", "/srv")
+        self.write("etc/fstab", "/dev/vg/v /srv ext4 noauto\n")
+        self.ran, self.trouble, self.has_daemon = [], "", True
+
+    def ask(self, verb, _fields=None):
+        if not self.has_daemon:
+            raise NotListening("enforcerd is not running")
+        me = {"node": "node-1", "boot_id": "1"}
+        devices = [
+            {"dev": str(x.dev), "name": x.name, "resources": [*map(str, x.resources)], "aliases": [*x.aliases]}
+            for x in self.devices()
+        ]
+        leases = [{"resource": str(each), "holder": me} for each in self.leases]
+        leases.append({"resource": f"{A}/p9", "holder": {**me, "node": "node-2"}})
+        return {**me, "devices": devices, "leases": leases, "trouble": self.trouble} if verb == "who" else {}
+
+    def run(self, command, _within_s):
+        self.ran += [command[0]] * (command[0] != "udevadm")
+        if command[0] == "umount":
+            del self.mounted[0]
+        elif command[0] == "mdadm":
+            self.leases = {}
+
+
+@pytest.fixture
+def node(tmp_path, monkeypatch, capsys):
+    made = Holder(tmp_path)
+
+    def command(*words):
+        code = main(["umount", *words])
+        return code, "".join(capsys.readouterr())
+
+    made.command = command
+    monkeypatch.chdir("/")
+    monkeypatch.setattr("os.geteuid", lambda: 0)
+    monkeypatch.setattr(Client, "ask", lambda _, *question: made.ask(*question))
+    monkeypatch.setattr(umount, "_scene", made.scene)
+    monkeypatch.setattr(uses, "subject", lambda *_: Subject(frozenset()))
+    monkeypatch.setattr(places, "of", lambda *_: (made.mounted[0],))
+    monkeypatch.setattr(planner, "make", lambda *_: Plan("/srv", (Step(("umount", "/srv"), 1.0),)))
+    monkeypatch.setattr(planner, "still_alive", lambda *_: ())
+    monkeypatch.setattr(release, "DiskAccess", lambda **_: made.disks)
+    monkeypatch.setattr(releasing, "_GRACE_S", 0)
+    for module in (carry_out, release):
+        monkeypatch.setattr(module, "run_command", made.run)
+    return made
+
+
+def confirmed(node, *words):
+    """Run the command that a script is advised to."""
+    code, said = node.command(*words, "/srv")
+    assert code == 2
+    return shlex.split(said[said.rindex("enforcer umount") :])[2:]
+
+
+def test_the_dry_run_shows_the_stops_and_the_advised_command_carries_them_out(node):
+    code, said = node.command("--release", "--plan", "/srv")
+    assert code == 0 and "5. mdadm --stop /dev/md0" in said and node.ran == []
+    code, said = node.command(*confirmed(node, "--release", "--wait=30"))
+    assert code == 0 and node.ran == ["umount", *["lvchange"] * 3, "mdadm"]
+    assert said.endswith("its lease is released\nto mount it again, on any node: enforcer mount /srv\n")
+
+
+def test_a_second_volume_in_use_is_named_in_the_plan_and_in_the_outcome(node):
+    node.mount("vg-idle", "/second")
+    keeps = ["the thin pool vg/pool is not stopped: vg/idle is mounted at /second"]
+    assert f"its lease will stay here:\n  {keeps[0]}" in node.command("--release", "--plan", "/srv")[1]
+    code, said = node.command("--json", *confirmed(node, "--release"))
+    outcome = json.loads(said)["outcome"]
+    assert code == 1 and node.ran == ["umount"] and json.loads(said)["keeps_lease"] == outcome["keeps_lease"] == keeps
+    assert (outcome["unmounted"], outcome["released"], outcome["leases_left"]) == (True, False, [str(A), str(B)])
+
+
+def test_without_the_option_the_stack_is_only_mentioned_and_a_later_release_finds_it_by_fstab(node, monkeypatch):
+    code, said = node.command(*confirmed(node))
+    assert code == 0 and node.ran == ["umount"]
+    assert "the md array /dev/md0 still runs" in said and "to release it: enforcer umount --release /srv" in said
+    node.write("dev/vg/v", "")
+    monkeypatch.setattr("enforcer.uses.subject.Mounts.where", lambda *_: (None, node.dev("vg-v")))
+    assert node.command(*confirmed(node, "--release"))[0] == 0 and node.ran[1:] == [*["lvchange"] * 3, "mdadm"]
+
+
+@pytest.mark.parametrize(("fault", "code"), [({"has_daemon": False}, 7), ({"trouble": "no leader"}, 1)])
+def test_a_release_does_not_begin_without_daemon_or_store_but_an_umount_does(node, fault, code):
+    vars(node).update(fault)
+    assert node.command("--release", "/srv")[0] == code and node.ran == []
+    assert node.command(*confirmed(node)) == (0, "umount /srv\n/srv is unmounted\n")
