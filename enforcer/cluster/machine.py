@@ -12,7 +12,6 @@ import json
 import logging
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass, replace
-from functools import partial
 from pathlib import Path
 
 from enforcer.linux import atomic_file
@@ -62,7 +61,7 @@ class Machine:
         boots = list(dict.fromkeys([self._now, *self._known]))[:MOST_BOOTS]
         text = json.dumps({"version": 1, "boots": [*map(asdict, boots)]}) + "\n"
         try:
-            self._late.attempt(self._path, partial(atomic_file.write, self._path, text, durable=True))
+            self._late.attempt(self._path, lambda: atomic_file.write(self._path, text, durable=True))
         except OSError as error:
             log.error("%s cannot be written yet (%s): a crash would strand this boot's leases", self._path, error)
 

@@ -146,6 +146,6 @@ class KeyNotes:
     def _write_luns(self, luns: Collection[str]) -> None:
         text = "".join(f"{lun}\n" for lun in sorted(luns))
         try:
-            self._late_list.attempt(self._file, partial(atomic_file.write, self._file, text))
+            self._late_list.attempt(self._file, lambda: atomic_file.write(self._file, text))
         except OSError as error:
             log.warning("a later boot will look for this node's keys only where the settings say: %s", error)

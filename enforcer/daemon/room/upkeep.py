@@ -16,7 +16,7 @@ _EVERY_S = 63.0  # a multiple of the other loops' periods
 
 async def create(directory: Path) -> None:
     """Create a directory for which the start had no room."""
-    await _until_done(partial(directory.mkdir, mode=0o750, parents=True, exist_ok=True))
+    await _until_done(lambda: directory.mkdir(mode=0o750, parents=True, exist_ok=True))
 
 
 async def keep_reserve(directory: Path) -> None:

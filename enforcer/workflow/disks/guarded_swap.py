@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 
 from enforcer.linux import atomic_file
@@ -64,8 +63,8 @@ class GuardedSwap:
         self._known = seen
         if self._file is None:
             return
-        text = "".join(f"{dev}\n" for dev in sorted(seen))
+        file, text = self._file, "".join(f"{dev}\n" for dev in sorted(seen))
         try:
-            self._late.attempt(self._file, partial(atomic_file.write, self._file, text))
+            self._late.attempt(file, lambda: atomic_file.write(file, text))
         except OSError as error:
             log.error("%s cannot be written (%s): swap may unguard its disk after a restart", self._file, error)

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import cProfile
+import errno
 import io
 import json
 from dataclasses import replace
@@ -20,6 +21,7 @@ from enforcer.install import generator
 from enforcer.keeper import watchdog_hold
 from enforcer.keeper._gate_report import GateReport
 from enforcer.kernel import program
+from enforcer.linux import atomic_file
 from enforcer.linux._switch import is_off
 from enforcer.lost import _no_gate, files
 from enforcer.lost.named import Named, write_named
@@ -178,3 +180,13 @@ def test_off_keeps_the_gate_if_systemd_has_not_loaded_the_bars(node):
     working = node.systemctl
     node.systemctl = lambda command: ("daemon-reload" in command, working(command)[1])
     assert "enforcerd --detach" in node.is_refused("off", "--yes")
+
+
+def test_off_disarms_although_no_file_can_be_replaced(node, monkeypatch):
+    def full(*_, **__):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    PROMISES["cut"](node.run, UNUSED)
+    monkeypatch.setattr(atomic_file, "write", full)
+    assert "The gate is off" in node.type("off", "--yes") and not files.read_promises(node.run)
+    assert "The gate is on" in node.type("on")

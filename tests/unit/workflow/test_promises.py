@@ -18,6 +18,7 @@ from lab_waiting import LONG_S, pass_s, until
 from enforcer.cluster.etcd.session import SessionFacts
 from enforcer.cluster.identity import write_session
 from enforcer.kernel.abi import GuardState
+from enforcer.linux import atomic_file
 from enforcer.lost import files
 from enforcer.lost.files import Beat, read_promises, read_resets
 from enforcer.model.clock import boot_ns
@@ -27,6 +28,7 @@ from enforcer.model.lifecycle import Phase, State
 from enforcer.model.resource import DevNum, Mode, ResourceId
 from enforcer.workflow.disks.grips import Hold
 from enforcer.workflow.leasing.holdings import Held
+from enforcer.workflow.leasing.ledger import Unpromised
 from enforcer.workflow.leasing.promises import Promises
 from enforcer.workflow.leasing.store_state import StoreState
 
@@ -462,3 +464,18 @@ def test_a_disk_in_use_promises_nothing_while_the_revoker_cannot_be_told(arming,
 def test_a_use_that_promised_nothing_gets_no_promise_from_a_store_that_has_lost_its_lease(arming) -> None:
     arming.tell(held(leased(A1, Guarantee.NONE)))
     assert arming.arm([A1], Guarantee.CUT) is Guarantee.NONE
+
+
+@pytest.mark.parametrize("guarantee", [Guarantee.CUT, Guarantee.WATCHDOG])
+def test_without_room_only_a_live_lease_that_the_file_lacks_is_held_up(promises, tmp_path, guarantee):
+    old, new = leased(A1, guarantee), leased(B, guarantee)
+    promises.tell(held(old), [A1])
+    with mock.patch.object(atomic_file, "write", side_effect=OSError(errno.ENOSPC, "No space left on device")):
+        with pytest.raises(Unpromised):
+            promises.tell(held(old, new), [B])
+        promises.tell(held(old, new, closing=[B]), [A1, B])
+        promises.tell(held(old, leased(B, Guarantee.NONE)), [A1, B])
+        promises.tell({}, [A1, B])
+    assert told(tmp_path) or read_resets(tmp_path)
+    promises.tell({}, [])
+    assert not told(tmp_path) and not read_resets(tmp_path)
