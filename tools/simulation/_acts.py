@@ -11,6 +11,7 @@ import contextlib
 import random
 from collections.abc import Callable, Iterator
 
+from tools.simulation import full_filesystems
 from tools.simulation.conditions import Fault
 from tools.simulation.messages import EDITED, OTHER_CLUSTER, UNATTACHED
 from tools.simulation.node import Boot, Node
@@ -116,6 +117,26 @@ def attach_late(site: Site, step: Step) -> None:
     if boot.host.on:
         world.say(boot.id, f"{block.restore(disk).name} is attached")
         Use(site, Step("mount", step.node, 2, disk=step.disk))
+
+
+def fill(site: Site, step: Step) -> None:
+    """Let a filesystem of the node be full for the time of the step."""
+    with filled(site.nodes[step.node], step.what, step.twist):
+        sleep(step.for_s)
+    site.counts["faults"] += 1
+
+
+@contextlib.contextmanager
+def filled(node: Node, name: str, how: str = "") -> Iterator[None]:
+    """Fill the filesystem that a fault names. A reboot empties only /run."""
+    world.say("plan", f"{node.name}: {name} {how}")
+    with contextlib.ExitStack() as undo:
+        if name == full_filesystems.RUN:
+            node.boot.at_end.callback(undo.close)
+        undo.callback(world.say, "plan", f"{node.name}: no more {name}")
+        undo.enter_context(node.conditions.under(Fault(name, hits=1)))
+        undo.enter_context(full_filesystems.full(node.place / full_filesystems.FAULTS[name], how.split()))
+        yield
 
 
 def _holds(site: Site, boot: Boot) -> bool:

@@ -7,8 +7,10 @@ older revoker does it, because the simulation cannot make those devices anew.
 
 from __future__ import annotations
 
+import contextlib
 from pathlib import Path
 
+from enforcer.linux.late_writes import LateWrites
 from enforcer.lost import files, removals
 from enforcer.lost.removals import Kind, Removal
 from enforcer.model.clock import boot_ns
@@ -34,6 +36,7 @@ class Revoker:
         self._deletes = deletes
         self._run_dir = kernel.host.root / "run"
         self._deleted: dict[Path, Device] = {}  # by the file that scans for each
+        self._late = LateWrites()
         self._told: tuple[str, ...] | None = None
 
     def run(self) -> None:
@@ -70,7 +73,7 @@ class Revoker:
         luns = (device.lun.name,) if device.lun else ()
         if not device.login:
             uuid = self._block.mapper.names[device.dev][1]
-            removals.note(self._run_dir, Removal(device.name, Kind.TABLE, uuid, luns))
+            self._note(Removal(device.name, Kind.TABLE, uuid, luns))
             self._kernel.drop_paths(device)
             return
         self._block.set_down(device, True)
@@ -81,8 +84,12 @@ class Revoker:
             self._kernel.machine.write(scan, "")
             self._deleted[scan] = device
             self._block.remove(device)
-            removals.note(self._run_dir, Removal(device.name, Kind.DISK, f"{host}:0:0:0", luns))
+            self._note(Removal(device.name, Kind.DISK, f"{host}:0:0:0", luns))
             self._multipathd.paths_changed()
+
+    def _note(self, removal: Removal) -> None:
+        with contextlib.suppress(OSError):
+            removals.note_in_any_case(self._run_dir, removal, self._late)
 
     def _obey_daemon(self) -> None:
         """Bring back the disks for which the daemon has scanned, or that it has set running."""
@@ -104,5 +111,6 @@ class Revoker:
         devices = (*self._block.devices.values(), *self._deleted.values())
         cut = tuple(sorted({device.name for device in devices if device.cut}))
         if cut != self._told:
-            files.write_beat(self._run_dir, files.Beat(boot_ns() + 10**15, 0, cut, removes=True))
-            self._told = cut
+            with contextlib.suppress(OSError):
+                files.write_beat(self._run_dir, files.Beat(boot_ns() + 10**15, 0, cut, removes=True))
+                self._told = cut

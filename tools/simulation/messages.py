@@ -8,6 +8,7 @@ import time
 from collections.abc import Collection
 
 from tools.simulation import _agents, disks, network
+from tools.simulation.full_filesystems import LOG, RUN, STATE
 from tools.simulation.kernel import Kernel
 
 AFTER_S = 45  # for so long after its end, a fault explains something
@@ -87,6 +88,10 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "^over: ": ("older-use", ANYWHERE + LAPSE, ANYWHERE + OUSTED),
     "in use here on .*, has no lease": ("older-use", "grow", LAPSE),
     "^cannot save the last seen state of etcd .* holds the lock": (*_HELD_UP, "stop-keeper"),
+    "/root/run.*No space left|No space left.*/root/run": (RUN,),
+    "/state.*No space left|No space left.*/state": (STATE,),
+    "^audit records are lost": (LOG,),
+    "is still open, but no disk is left below it": (RUN,),  # the note of its cut is missing
 }
 
 

@@ -20,6 +20,7 @@ from enforcer.daemon.core import Start
 from enforcer.daemon.loop import Loop
 from enforcer.daemon.service import Service
 from enforcer.keeper.duties import Keeper
+from enforcer.linux import room
 from enforcer.lost import single_instance
 from enforcer.model.resource import DevNum
 from tools.rig.uevents import Uevents
@@ -198,7 +199,17 @@ class Boot:
         if self.host.on:
             self.node.starts[program] += 1
             self.running[program] = Process(f"{self.node.name} {program} {self.node.starts[program]}", self.host)
-            self.running[program].spawn(self._daemon if program == "daemon" else self._keeper)
+            self.running[program].spawn(self._serve, program)
+
+    def _serve(self, program: str) -> None:
+        """Run a program. If it ends for lack of room in /run, its unit starts it again."""
+        try:
+            self._daemon() if program == "daemon" else self._keeper()
+        except OSError as error:
+            if not (room.lack_in(error) and Path(error.filename).is_relative_to(self.host.root / "run")):
+                raise
+            self.node.conditions.note(f"kill-{program}")
+            self.kill(program, room.AGAIN_S)
 
     def _keeper(self) -> None:
         single_instance.lock("enforcer-keeper", self.host.root / "run/keeper.lock")

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from tools.simulation import _acts, _agents, disks, network
+from tools.simulation import _acts, _agents, disks, full_filesystems, network
 from tools.simulation._drills import LAPSES, RESTARTS, SILENCES, Drill
 from tools.simulation.episodes import EPISODES
 from tools.simulation.play import BLOWS, DELAYS, LOSSES, READY_S
@@ -85,7 +85,7 @@ def _of_luns(seed: int, fixed: Mapping[str, Any]) -> Plan:
         return Plan(seed, setup, tuple(_Scenes(dice, setup).only_starts()))
     drills = _drills(dice, setup)
     steps = _Scenes(dice, setup).all(installs=not drills[0].older)
-    return Plan(seed, setup, (*steps, *_administration(dice, setup)), drills)
+    return Plan(seed, setup, (*steps, *_administration(dice, setup), *_fillings(seed, setup)), drills)
 
 
 def _administration(dice: random.Random, setup: Setup) -> Iterator[Step]:
@@ -97,6 +97,18 @@ def _administration(dice: random.Random, setup: Setup) -> Iterator[Step]:
         yield Step("edit", dice.randrange(setup.nodes), for_s, at_s, disk=dice.randrange(2), twist=dice.choice(kinds))
     if setup.stack in ("disks", "md") and dice.random() < 0.4:
         yield Step("late-lun", dice.randrange(1, setup.nodes), dice.choice((5, 10, 30)), disk=dice.randrange(2))
+
+
+def _fillings(seed: int, setup: Setup) -> Iterator[Step]:
+    """Plan full filesystems for half of the seeds. One of them may last through a reboot."""
+    dice = random.Random(f"room {seed}")
+    for name in dice.choices((full_filesystems.RUN, *full_filesystems.FAULTS), k=dice.choice((0, 0, 2, 4))):
+        how = " ".join(word for word in full_filesystems.WAYS if dice.random() < 0.5)
+        at_s = round(dice.uniform(READY_S, _STORM_S), 3)
+        step = Step(name, dice.randrange(setup.nodes), dice.choice((2, 8, 20)), at_s, twist=how)
+        yield step
+        if name == full_filesystems.STATE and dice.random() < 0.5:
+            yield Step("power", step.node, 0.5, round(at_s + 0.5, 3))
 
 
 def _drills(dice: random.Random, setup: Setup) -> tuple[Drill, ...]:

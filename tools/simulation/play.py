@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 
-from tools.simulation import _acts, bystanders, disks, network
+from tools.simulation import _acts, bystanders, disks, full_filesystems, network
 from tools.simulation._quiet import CALM_S, Attempt, nothing_stays, settle
 from tools.simulation.conditions import Fault
 from tools.simulation.node import Boot
@@ -87,6 +87,8 @@ def _do(site: Site, step: Step) -> None:
         _acts.edit(site, step, partial(_do, site))
     elif step.what == "late-lun":
         _acts.attach_late(site, step)
+    elif step.what in full_filesystems.FAULTS:
+        _acts.fill(site, step)
     elif step.what == "stranger":
         bystanders.mount_elsewhere(site, step)
     elif step.what == "read":

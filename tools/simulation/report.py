@@ -17,6 +17,7 @@ from tools.simulation import (  # noqa: F401, for their stories
     mirror_stories,
     neighbour_stories,
     plans,
+    room_stories,
     runs,
     settings_stories,
     stories,

@@ -24,6 +24,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, Generic, Self, TypeVar
 
+from tools.simulation import full_filesystems
 from tools.simulation.scheduler import Lock, Thread, sleep, world
 
 FIRST_PID = 50_000_000  # above PID_MAX_LIMIT, so it is no process of this machine
@@ -49,6 +50,7 @@ def install() -> None:
     )
     for module in (io, builtins):
         vars(module)["open"] = _with_own_proc(module.open)
+    full_filesystems.install()
     vars(fcntl).update(flock=_flock)
     vars(gc).update(collect=lambda _: 0)
     vars(threading).update(Thread=Thread, Lock=Lock, _allocate_lock=Lock, _CRLock=None, _time=_uptime)
