@@ -104,6 +104,7 @@ WORDED = (
         "reservation-without-lun",
         f"reservation in [lost] has mpatha, which reserves nothing, because it is no WWN; on this node it means {LUN}",
     ),
+    ("peer-name-ambiguous", "in Pacemaker, the name db fits node-1 and node-2, so a fencing of it frees no lease"),
     ("store-full", "etcd's database is full, so no node gets a new lease"),
     ("rule-without-disk", f"10-site.toml:4: rule db names {LUN}, which no node sees"),
     (
