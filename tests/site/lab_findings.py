@@ -111,6 +111,12 @@ WORDED = (
         "reservation-left",
         f"{LUN}: this node's reservation stays and shuts other machines out, because the storage keeps it",
     ),
+    (
+        "run-full",
+        "/run/enforcer has no room (its filesystem is full): "
+        "new leases may promise no takeover, and a daemon may not restart",
+    ),
+    ("audit-log-loses", "the audit log loses records: No space left on device"),
     ("protection-gap", "the upcall mount is not protected from umount: the kernel lacks STATX_MNT_ID_UNIQUE"),
 )
 
