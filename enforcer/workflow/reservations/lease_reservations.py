@@ -31,6 +31,7 @@ from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.multipathd import MultipathdSocket
 from enforcer.storage.paths import is_down
 from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.gone_luns import GoneLuns
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.disks.unused import CACHES
 from enforcer.workflow.reservations import joining, leaving
@@ -72,7 +73,7 @@ class Reservations:
         multipathd: MultipathdSocket | None = None,
         bystanders: Bystanders | None = None,
     ) -> None:
-        self._bystanders = bystanders
+        self._bystanders, self._gone_luns = bystanders, GoneLuns(devices)
         self._devices, self._store, self.me = devices, store, me
         self._disks, self._luns, self._uses, self._notice = disks, luns, uses, notice
         multipathd = multipathd or MultipathdSocket()
@@ -110,6 +111,13 @@ class Reservations:
 
     def members(self) -> list[Membership]:
         return list(self._members.values())
+
+    def forget_gone(self) -> None:
+        """Forget the LUNs that no node has any more, and that this node has left. A new daemon knows no more."""
+        for lun in self._gone_luns.among(lun for lun, member in self._members.items() if member.is_over):
+            for table in self._members, self.trouble, self._recorded, self._beside:
+                table.pop(lun, None)
+            self._passing.discard(lun)
 
     def keyed(self) -> set[str]:
         """List the LUNs on which this boot may still have keys, also those of an earlier daemon."""

@@ -77,6 +77,12 @@ class Membership:
     def deposed(self) -> bool:
         return self.entry is not None and self.entry.deposed
 
+    @property
+    def is_over(self) -> bool:
+        """Tell whether this node has nothing at the storage or in the roster, and nothing under way."""
+        has_keys = self.entry or self.left_keys or self.lun in self._luns.keys.luns
+        return not (has_keys or self._owes_reset or self.lock.locked() or self.ports.unanswered)
+
     def method(self) -> Method:
         """Choose how this node evicts another from the LUN."""
         return self.ports.method(self._luns.eviction)
