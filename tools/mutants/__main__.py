@@ -53,6 +53,7 @@ from tools.mutants import (
     pools,
     proofs,
     reserved,
+    room,
     running,
     shared_block,
     story,
@@ -69,6 +70,7 @@ TABLES = (
     _failover,
     _terms,
     beliefs,
+    room,
     usable,
     *(drivers, gone, giving_back, neighbours, findings, in_force, shared_block, model, cluster, chaos, lint),
 )
