@@ -35,6 +35,8 @@ class Leases:
     def __enter__(self) -> Leases:
         inside = ("nsenter", "-t", str(self.lab.switch.pid), "-n")
         run(*inside, "ip", "link", "set", "lo", "up")
+        # Otherwise the bridge has the address of one of its ports, and etcd is out of reach when that node dies.
+        run(*inside, "ip", "link", "set", "br0", "address", "02:00:00:00:77:64")
         run(*inside, "ip", "addr", "add", f"{ADDRESS}/24", "dev", "br0")
         command = ["setpriv", "--pdeathsig", "KILL", *inside, "etcd", "--name=lab", "--data-dir=etcd-data"]
         command += [f"--listen-client-urls={URL}", f"--advertise-client-urls={URL}", "--log-level=error"]
