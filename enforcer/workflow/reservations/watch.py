@@ -121,6 +121,7 @@ class Watch:
         except EnforcerError:
             self._told = None
         self._hear_rosters(self._told)
+        reservations.forget_gone()
         leases = [lease for lease in self._held() if not is_pool(lease.resource.lun)]
         promised = {lease.resource.lun for lease in leases if lease.guarantee is Guarantee.RESERVATION}
         listed = {lun for lun, members in (self._told or {}).items() if any(m.node == node for m in members)}
