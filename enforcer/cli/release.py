@@ -1,109 +1,72 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Joins the daemon, fstab and the look at this node for ``enforcer umount --release`` (docs/umount.md)."""
+"""Asks the daemon and reads fstab for ``enforcer umount --release``."""
 
 from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable, Collection, Iterator, Mapping
-from dataclasses import replace
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING
 
 from enforcer._control_client import Client
 from enforcer._next_boot import layers, tables
 from enforcer.audit.loose import mapping, mappings, text, texts
 from enforcer.cli.leased_pools import pools_of
 from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import for_terminal
 from enforcer.model.resource import Device, DevNum, ResourceId
-from enforcer.storage._running_stacks import file_of
-from enforcer.storage.disk_access import DiskAccess
-from enforcer.storage.mounts import Mount
-from enforcer.umount import places, release
-from enforcer.umount.carry_out import run_command
-from enforcer.umount.node_stacks import NodeStacks, Told, zfs_pool_of
-from enforcer.umount.plan import Release, shown
-from enforcer.umount.planner import Scene
-from enforcer.umount.releasing import Released, Releasing
-from enforcer.uses import managers
-from enforcer.uses.subject import Subject, devices_of
+
+if TYPE_CHECKING:
+    from enforcer.umount.node_stacks import Told
 
 _PACEMAKER = ("pacemaker.service", "pacemaker_remote.service")
-_PACEMAKER_S = 30.0
-_RELEASE = ("enforcer", "umount", "--release")
 
 
-class Below(NamedTuple):
-    """What the stacks are sought below."""
+class ThisSite:
+    """See ``Site`` in ``umount/stacks_below.py``."""
 
-    devices: frozenset[DevNum]
-    mounts: tuple[Mount, ...] = ()  # whose filesystems end
+    def __init__(self, client: Client, root: Path) -> None:
+        self._client, self._root = client, root
 
-    @classmethod
-    def of_mounts(cls, tops: Collection[Mount], scene: Scene) -> Below:
-        ending = places.with_those_below(tops, scene.mounts.own)
-        staying = {mount.dev for mount in scene.mounts.own if mount not in ending}
-        gone = tuple(mount for mount in ending if mount.dev not in staying)
-        return cls(frozenset(dev for mount in gone for dev in devices_of(scene.root, mount)), gone)
+    def ask(self) -> Told:
+        from enforcer.umount.node_stacks import Told
 
-    def is_plain(self, root: Path) -> bool:
-        """Tell whether there are only disks and their partitions, or no devices at all."""
-        places = (root / f"sys/dev/block/{dev}" for dev in self.devices)
-        has_lower = any(any(place.glob(mask)) for place in places for mask in ("slaves/*", "../slaves/*"))
-        return not has_lower and not any(map(zfs_pool_of, self.mounts))
+        data = self._client.ask("who", {"nearby": True})
+        if trouble := text(data, "trouble", 1024):
+            raise EnforcerError(f"the lease store does not answer: {trouble}", hint="enforcer status")
+        me = text(data, "node"), text(data, "boot_id")
+        mine = {
+            ResourceId.parse(text(lease, "resource")): lease
+            for lease in mappings(data, "leases")
+            if (text(holder := mapping(lease, "holder"), "node"), text(holder, "boot_id")) == me
+        }
+        about = mappings(data, "disagreements_about")
+        return Told(
+            tuple(map(_device, mappings(data, "devices"))),
+            {resource: frozenset(pool.resource for pool in pools_of(lease)) for resource, lease in mine.items()},
+            frozenset(resource for resource, x in mine.items() if text(mapping(x, "facts"), "unit") in _PACEMAKER),
+            reasons=tuple((lun, text(each, "message", 1024)) for each in about for lun in texts(each, "luns")),
+            barred=any(text(each, "state") in ("free", "conflict") for each in _held(data, mine)),
+        )
 
+    def outdated(self) -> frozenset[str]:
+        return frozenset(text(each, "stack") for each in mappings(self._client.ask("status"), "outdated"))
 
-def line_of(typed: str, root: Path) -> tables.Line | None:
-    """Find the line of fstab that mounts a disk at this directory."""
-    with contextlib.suppress(OSError, ValueError):
-        found = tables.read(root / "etc/fstab", resolve=os.path.normpath)
-        target = os.path.normpath(Path.cwd() / typed)
-        return next((line for line in found if line.disk and line.target == target), None)
-    return None
-
-
-def unmounted(typed: str, subject: Subject, scene: Scene) -> Below | None:
-    """Find the devices for a target that is not mounted: a device, or a directory of fstab.
-
-    Return None if it is mounted, or means nothing. Raises EnforcerError.
-    """
-    mounts, root = scene.mounts, scene.root
-    in_use = {dev for mount in mounts.own for dev in devices_of(root, mount)}
-    if subject.devices:
-        return None if subject.devices & in_use else Below(subject.devices)
-    line = line_of(typed, root)
-    if line is None or any(x.target == os.fsencode(line.target) and x.fstype != "autofs" for x in mounts.own):
+    def line_of(self, directory: str) -> tables.Line | None:
+        with contextlib.suppress(OSError, ValueError):
+            found = tables.read(self._root / "etc/fstab", resolve=os.path.normpath)
+            target = os.path.normpath(Path.cwd() / directory)
+            return next((line for line in found if line.disk and line.target == target), None)
         return None
-    # An earlier stop may have taken the upper layers.
-    noted = layers.read(root, "starts").get(line.disk) or layers.read(root).get(line.disk, ())
-    paths = [line.disk, *(x.name if x.name.startswith("/") else f"/dev/{x.name}" for x in reversed(noted))]
-    for path in paths:
-        if layers.is_there(root, path) and (dev := mounts.where(os.fsencode(path))[1]):
-            return Below(frozenset({dev}))
-    said = for_terminal(f"{line.target} is not mounted here, and {line.source} is not there", 1024)
-    raise EnforcerError(said, hint="enforcer who shows the leases; name a pool or an array to stop it")
 
+    def devices_of(self, line: tables.Line) -> Iterator[str]:
+        noted = layers.read(self._root, "starts").get(line.disk) or layers.read(self._root).get(line.disk, ())
+        paths = (line.disk, *(x.name if x.name.startswith("/") else f"/dev/{x.name}" for x in reversed(noted)))
+        return (path for path in paths if layers.is_there(self._root, path))
 
-def ask(client: Client) -> Told:
-    """Ask for the devices and leases of this node. Raises EnforcerError, also if the store does not answer."""
-    data = client.ask("who", {"nearby": True})
-    if trouble := text(data, "trouble", 1024):
-        raise EnforcerError(f"the lease store does not answer: {trouble}", hint="enforcer status")
-    me = text(data, "node"), text(data, "boot_id")
-    mine = {
-        ResourceId.parse(text(lease, "resource")): lease
-        for lease in mappings(data, "leases")
-        if (text(holder := mapping(lease, "holder"), "node"), text(holder, "boot_id")) == me
-    }
-    about = mappings(data, "disagreements_about")
-    return Told(
-        tuple(map(_device, mappings(data, "devices"))),
-        {resource: frozenset(pool.resource for pool in pools_of(lease)) for resource, lease in mine.items()},
-        frozenset(resource for resource, x in mine.items() if text(mapping(x, "facts"), "unit") in _PACEMAKER),
-        reasons=tuple((lun, text(each, "message", 1024)) for each in about for lun in texts(each, "luns")),
-        barred=any(text(each, "state") in ("free", "conflict") for each in _held(data, mine)),
-    )
+    def note(self, line: tables.Line) -> None:
+        with contextlib.suppress(EnforcerError):
+            self._client.ask("hold-layers", {"device": line.disk, "anew": True})
 
 
 def _held(data: Mapping[str, object], mine: Collection[ResourceId]) -> Iterator[Mapping[str, object]]:
@@ -115,75 +78,3 @@ def _device(told: Mapping[str, object]) -> Device:
     resources = tuple(map(ResourceId.parse, texts(told, "resources")))
     dev = DevNum.parse(text(told, "dev"))
     return Device(dev, text(told, "name"), resources, texts(told, "aliases"), system=text(told, "system"))
-
-
-class Stacks:
-    """Plans the release of what lies below some devices. Methods raise EnforcerError."""
-
-    def __init__(self, below: Below, client: Client, within_s: float, root: Path) -> None:
-        self._below, self._client, self._within_s, self._root = below, client, within_s, root
-        self._tops: dict[DevNum, Device] | None = None
-
-    def plan(self, scene: Scene, *, is_unmounted: bool = False) -> Release:
-        below, told = self._below, ask(self._client)
-        if told.barred:
-            outdated = mappings(self._client.ask("status"), "outdated")
-            told = replace(told, outdated=frozenset(text(each, "stack") for each in outdated))
-        found = {each.dev: each for each in told.devices if each.dev in below.devices}
-        if self._tops is None:
-            self._tops = found
-        # Pacemaker may have stopped a device, and another one may have its number by now.
-        tops = [dev for dev, each in found.items() if dev in self._tops and each.aliases == self._tops[dev].aliases]
-        ending = () if is_unmounted else {mount.dev for mount in below.mounts}
-        node = NodeStacks(told, scene, ending, DiskAccess(root=scene.root), lambda x: managers.output(x, _PACEMAKER_S))
-        pools = [*node.zfs_pools([*dict.fromkeys(filter(None, map(zfs_pool_of, below.mounts)))])]
-        return release.plan(tops, pools, node, self._within_s)
-
-    def note_lines(self) -> None:
-        """Have the daemon note the layers while they run. A line may be newer than its last look."""
-        lines = (line_of(os.fsdecode(mount.target), self._root) for mount in self._below.mounts)
-        if line := next(filter(None, lines), None):  # one look is for all lines
-            with contextlib.suppress(EnforcerError):
-                self._client.ask("hold-layers", {"device": line.disk, "anew": True})
-
-    def carry_out(
-        self, confirmed: Release, scene: Callable[[], Scene], tell: Callable[[str], None], ended: Callable[[], bool]
-    ) -> Released:
-        """Call this after the umount. It raises nothing."""
-
-        def plan() -> Release:
-            return self.plan(scene(), is_unmounted=True)
-
-        releasing = Releasing(plan, lambda: ask(self._client), run_command, tell, ended)
-        return releasing.carry_out(confirmed, self._within_s)
-
-    def later(self, planned: Release) -> Iterator[str]:
-        """Yield the commands that carry out a release after an umount without it."""
-        for mount in self._filesystems():
-            if (top := self._top(mount)) and release.name_of(top) in planned.stopped:
-                yield self._command(mount)
-        yield from (shown(step.command) for step in planned.steps if step.command[0] == "zpool")
-
-    def again(self, typed: str) -> str:
-        """Return the commands for another try of a release."""
-        commands = [self._command(mount) for mount in self._filesystems()]
-        return "; ".join(dict.fromkeys(filter(None, commands))) or shown((*_RELEASE, typed))
-
-    def mounts_again(self) -> Iterator[str]:
-        """Yield the commands that start the stacks and mount their lines."""
-        for mount in reversed(self._filesystems()):
-            if line := line_of(os.fsdecode(mount.target), self._root):
-                yield shown(("enforcer", "mount", line.target))
-
-    def _filesystems(self) -> list[Mount]:
-        return [*{mount.dev: mount for mount in self._below.mounts}.values()]
-
-    def _top(self, mount: Mount) -> Device | None:
-        return (self._tops or {}).get(next(iter(devices_of(self._root, mount)), mount.dev))
-
-    def _command(self, mount: Mount) -> str:
-        """Once it is unmounted, only fstab tells the device of a directory."""
-        directory, top = os.fsdecode(mount.target), self._top(mount)
-        if pool := zfs_pool_of(mount):
-            return shown(("zpool", "export", pool))
-        return shown((*_RELEASE, directory if line_of(directory, self._root) else file_of(top))) if top else ""

@@ -20,18 +20,19 @@ from typing import TYPE_CHECKING, NamedTuple
 from enforcer._control_client import Client
 from enforcer.cli._places import directories
 from enforcer.cli.output import Output
+from enforcer.cli.release import ThisSite
 from enforcer.cli.verbs import uses
 from enforcer.model.errors import EnforcerError, Exit, PermissionRefused, UsageError
 from enforcer.model.escape import for_terminal
 from enforcer.model.findings import some
 
 if TYPE_CHECKING:
-    from enforcer.cli.release import Stacks
     from enforcer.storage.mounts import Mount
     from enforcer.umount.carry_out import Outcome
     from enforcer.umount.plan import Plan
     from enforcer.umount.planner import Scene
     from enforcer.umount.releasing import Released
+    from enforcer.umount.stacks_below import Stacks
 
 _USUAL_WAIT_S = 120.0
 _MENTION_S = 5.0  # for the answer of the daemon
@@ -97,34 +98,34 @@ def _confirming(plan: Plan, options: Namespace) -> str:
 def _plan(options: Namespace) -> _Planned:
     from enforcer.umount import places, planner
     from enforcer.umount.plan import Plan
+    from enforcer.umount.stacks_below import Below, Stacks, unmounted
 
     scene = _scene()
     subject = uses.subject(options.target, scene.mounts, scene.root)
-    if options.release:
-        from enforcer.cli import release
-
-        if below := release.unmounted(options.target, subject, scene):
-            stacks = release.Stacks(below, Client(options.socket), options.wait, scene.root)
-            return _Planned(Plan(for_terminal(options.target), (), release=stacks.plan(scene)), (), stacks)
+    site = ThisSite(Client(options.socket), scene.root)
+    if options.release and (below := unmounted(options.target, subject, scene, site)):
+        stacks = Stacks(below, site, options.wait, scene.root)
+        return _Planned(Plan(for_terminal(options.target), (), release=stacks.plan(scene)), (), stacks)
     tops = places.of(options.target, subject, scene.mounts, scene.root, (directories() or {}).values())
     plan = planner.make(tops, scene, planner.Wish(options.wait, options.migrate))
     if not options.release:
         return _Planned(plan, tops)
-    stacks = release.Stacks(release.Below.of_mounts(tops, scene), Client(options.socket), options.wait, scene.root)
+    stacks = Stacks(Below.of_mounts(tops, scene), site, options.wait, scene.root)
     return _Planned(replace(plan, release=stacks.plan(scene)), tops, stacks)
 
 
 def _mention(planned: _Planned, options: Namespace) -> _Mention:
-    """Say nothing if the daemon does not answer, because an umount needs none."""
+    """Say what would keep the lease; nothing if the daemon does not answer, because an umount needs none."""
+    from enforcer.umount.stacks_below import Below, Stacks
+
     if planned.stacks:
         return _Mention()
-    from enforcer.cli import release
-
     scene = _scene()
-    below = release.Below.of_mounts(planned.tops, scene)
+    below = Below.of_mounts(planned.tops, scene)
     with contextlib.suppress(EnforcerError):
         if not below.is_plain(scene.root):
-            stacks = release.Stacks(below, Client(options.socket, timeout=_MENTION_S), options.wait, scene.root)
+            site = ThisSite(Client(options.socket, timeout=_MENTION_S), scene.root)
+            stacks = Stacks(below, site, options.wait, scene.root)
             found = stacks.plan(scene)
             keeps = (*(f"{layer} still runs" for layer in found.layers), *found.keeps)
             return _Mention(keeps, tuple(stacks.later(found)))

@@ -10,11 +10,10 @@ import pytest
 from lab_release import A, B, Node
 
 from enforcer._control_client import Client
-from enforcer.cli import release
 from enforcer.cli.main import main
 from enforcer.cli.verbs import umount, uses
 from enforcer.model.errors import NotListening
-from enforcer.umount import carry_out, places, planner, releasing
+from enforcer.umount import carry_out, places, planner, releasing, stacks_below
 from enforcer.umount.plan import Plan, Step
 from enforcer.uses.subject import Subject
 
@@ -65,9 +64,9 @@ def node(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(places, "of", lambda *_: (made.mounted[0],))
     monkeypatch.setattr(planner, "make", lambda *_: Plan("/srv", (Step(("umount", "/srv"), 1.0),)))
     monkeypatch.setattr(planner, "still_alive", lambda *_: ())
-    monkeypatch.setattr(release, "DiskAccess", lambda **_: made.disks)
+    monkeypatch.setattr(stacks_below, "DiskAccess", lambda **_: made.disks)
     monkeypatch.setattr(releasing, "_GRACE_S", 0)
-    for module in (carry_out, release):
+    for module in (carry_out, stacks_below):
         monkeypatch.setattr(module, "run_command", made.run)
     return made
 
