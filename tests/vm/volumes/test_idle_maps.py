@@ -84,7 +84,7 @@ def test_the_standby_writes_nothing_during_a_snapshot_and_a_move_and_takes_over_
     marks, written = vg.marks(), vg.works(one, FILL.format("x"))
     vg.works(one, "lvcreate -qs -L 4M -n snap vg/x $A")
     until_error(vg, two, "x")
-    assert "in use on node-1" in vg.refused(two, "mount -t ext4 /dev/vg/x /run/m")
+    assert "is active on node-1" in vg.refused(two, "mount -t ext4 /dev/vg/x /run/m")
     vg.works(two, DAEMON_KILLED)
     assert not vg.run(two, "exec 3<>/dev/vg/x").ok
     cluster.ready(two, daemon=cluster.start_daemon(two))
@@ -92,7 +92,7 @@ def test_the_standby_writes_nothing_during_a_snapshot_and_a_move_and_takes_over_
     vg.works(one, "lvremove -qy vg/snap")
     pace.until(30, lambda: kinds(vg, two, "x") == {"linear"}, "the map does not come back")
 
-    move = one.spawn(vg.shell(one, "pvmove -qi 15 -n x $A $B"))
+    move = one.spawn(vg.shell(one, "pvmove -q --interval +20 -n x $A $B"))
     until_error(vg, two, "x")
     assert move.wait(120) == 0
     vg.works(one, "vgreduce -q vg $A && pvremove -q $A")
