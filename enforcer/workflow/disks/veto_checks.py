@@ -384,7 +384,8 @@ class Vetoes:
         media: dict[object, list[Device]] = {}
         met = {dev: self._devices.known[dev].device for r in wanted for dev in self._devices.meeting(r)}
         for device in sorted(met.values(), key=lambda d: (len(d.below), d.dev), reverse=True):
-            if any(starmap(ResourceId.meets, product(device.resources, wanted))):
+            # An error table shows no marks. It must not refuse the refresh of LVM that replaces it.
+            if not device.error_table and any(starmap(ResourceId.meets, product(device.resources, wanted))):
                 known = self._devices.known
                 on_same = any(b in known and known[b].device.resources == device.resources for b in device.below)
                 media.setdefault(device.dev if on_same and not device.carrier else device.resources, []).append(device)
