@@ -22,9 +22,10 @@ from enforcer.workflow.requests.lease_stage import LeaseStage
 from enforcer.workflow.volumes.idle_maps import IdleMaps
 from enforcer.workflow.volumes.old_maps import EVERY_S
 from tools.rig import HANG_S
+from tools.rig.disks import Does
 from tools.rig.gate import c_text
 from tools.rig.group import map_of
-from tools.rig.labels import EXTENT, FIRST, lvm_head
+from tools.rig.labels import EXTENT, FIRST, lvm_head, volume_names
 from tools.rig.mapper import Linear
 
 X = map_of(0)
@@ -260,3 +261,18 @@ def test_a_volume_that_no_rule_enforces_keeps_its_map(tmp_path, mode) -> None:
 
     rule = f'[[rule]]\nid = "first"\nmatch = {{ device = "lv:vg/lv0" }}\nmode = "{mode}"\n'
     on_a_standby(tmp_path, scenario, rule + 'on = ["mount", "swap", "write-open", "dm-load"]\n' + SAN)
+
+
+@standing_by
+async def test_an_error_table_does_not_refuse_the_refresh_that_replaces_it(node: Standby) -> None:
+    """LVM puts the origin of a snapshot on a new map of the same volume, which has no live table yet."""
+    host, real = node.host, map_of(5)
+    node.group_has(None)
+    await node.round()
+    node.group_has(OLD)
+    host.disks.fail(Does.MARKS, X)
+    name, uuid = volume_names(0)
+    assert await host.load(real, f"{name}-real", f"{uuid}-real", f"{DISK} {FIRST}")
+    host.machine.dm(real.minor, f"{name}-real", f"{uuid}-real", "sda", size=0)
+    host.disks.write(real, 0, b"")
+    assert await host.load(map_of(6), "above", "", f"{real} 0")
