@@ -104,7 +104,8 @@ def move(site, name, source, target, start):
 def test_a_thin_volume_on_md_moves_there_and_back_twice_with_its_data(site):
     one, two = site.nodes
     create(site, "thin")
-    assert "stays down" in site.sh(two, "! enforcer mount /srv/thin")
+    refused = "! enforcer mount /srv/thin"  # node-1 tells of the new stack after its next look
+    pace.until(180, lambda: "stays down: the md array" in site.sh(two, refused), "node-2 does not know the stack")
     move(site, "thin", one, two, "enforcer mount")
     assert site.stacks(one) == set()
     move(site, "thin", two, one, "systemctl start")
