@@ -43,6 +43,6 @@ def test_a_fencing_by_the_full_name_frees_the_lease_of_the_short_one(tmp_path: P
         assert [findings(node) for node in lab.nodes] == [set(), set()]
 
         active.power_off()  # after a cut, either node could fence the other
-        wait_for("the failover", lambda: lab.refused() or lab.instance(standby) == ("Started", standby.name))
-        assert lab.refused() == [], [each["reason"] for each in lab.records(standby)]
+        wait_for("the failover", lambda: lab.records(standby) or lab.instance(standby) == ("Started", standby.name))
+        assert [each["reason"] for each in lab.records(standby)] == []
         assert lab.power.asked == [active.name] and holders(standby) == [standby.host]
