@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """A disk without an identity loses its content name or its rule. That opens no shared disk, and refuses no copy."""
 
+import asyncio
+
 from lab_claims import fence
 from lab_contents import SETTLE_S, attach, boot, mount, set_policy
 from lab_site import away, check, end
@@ -9,6 +11,7 @@ from enforcer.daemon.claims.signs import Signs
 from enforcer.daemon.contents.lifetimes import Lifetimes
 from enforcer.daemon.contents.tracked_disks import TrackedDisks
 from enforcer.model.resource import DevNum
+from enforcer.workflow.leasing.taking import Taking
 from tools.rig import labels
 from tools.simulation.block import Device
 from tools.simulation.conditions import Fault
@@ -64,6 +67,27 @@ def test_a_copy_that_loses_its_name_while_its_lease_is_granted_is_mounted(monkey
             assert copy.worked(), two.refusals
 
     check(story)
+
+
+def test_a_copy_that_loses_its_name_just_before_the_permit_is_mounted(monkeypatch):
+    """It is claimed only in the next round, so the guard refuses it until then."""
+
+    def story(site):
+        two, take = site.nodes[1], Taking.take
+        _, there = (attach(node, TemplateLun(7 + number)) for number, node in enumerate(site.nodes))
+        sleep(SETTLE_S)
+
+        async def take_and_lose_name(taking, *args):
+            outcome, devices = await take(taking, *args), taking._ledger.devices
+            monkeypatch.setattr(TrackedDisks, "names", lambda _: {})
+            while devices.content_names:  # noqa: ASYNC110, a round applies the names
+                await asyncio.sleep(0.001)
+            return outcome
+
+        monkeypatch.setattr(Taking, "take", take_and_lose_name)
+        assert Use(site, Step("mount", 1), there).worked(), two.refusals
+
+    check(story, ruled=False)
 
 
 def mounted_copy(site, lun):

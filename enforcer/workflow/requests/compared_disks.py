@@ -107,7 +107,13 @@ class ComparedDisks:
             if self._store.trouble or boot_ns() >= end_ns:
                 break
             await asyncio.sleep(_POLL_S)
-        return None if _content_names(devices).difference(self._devices.content_names.values()) else refusal
+        return None if self.has_lost_name(request) else refusal
+
+    def has_lost_name(self, request: Request) -> bool:
+        """Tell whether a disk has lost the content name under which it was judged. A lease for that opens nothing."""
+        found = request.found
+        names = _content_names((found.device, *found.others)) if found.device is not None else set()
+        return bool(names and names.difference(self._devices.content_names.values()))
 
     async def _doubt(self, doubts: Doubts, devices: Sequence[Device]) -> Doubt | None:
         """Nobody waits for a disk that is not enforced, or that has this node's lease."""

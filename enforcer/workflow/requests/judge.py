@@ -189,13 +189,14 @@ class Judge:
                 self._resolver.let_load(request)
 
     async def _last_verdict(self, request: Request) -> Verdict:
-        """Begin anew if a refused disk turns out to be only a copy of another node's."""
+        """Begin anew if a disk that was refused or leased turns out to be only a copy of another node's."""
         for _ in range(_MOST_COPIES):
             verdict = await self._with_reloads(self._first_verdict, request)
-            if verdict.effect is not Effect.REFUSE:
+            if verdict.effect is Effect.REFUSE:
+                if refusal := await self._compared_disks.unless_copy(request, verdict):
+                    return refusal
+            elif not (verdict.token and self._compared_disks.has_lost_name(request)):
                 return verdict
-            if refusal := await self._compared_disks.unless_copy(request, verdict):
-                return refusal
             request.forget_found()
         return await self._with_reloads(self._first_verdict, request)
 
