@@ -76,6 +76,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "no reservation is used: it has no live path": (UNATTACHED,),
     "no reservation is used: the storage or a hypervisor aborts": (NO_PR_HELPER,),
     "no path of its map confirms its key": _DISKS,
+    "^the map .* could not be compared with its group": (*_DISKS, CUT),
     "is still open, but no disk is left below it|promises no cut: no disk of wwn": ("disk-gone",),
     "no reservation is used: (Input/output error|No such|it has no live path|it has not answered|no answer)": _DISKS,
     "the store does not know our lease|this boot of .* was confirmed fenced": (LAPSE,),
