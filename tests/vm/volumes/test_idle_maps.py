@@ -125,7 +125,7 @@ def test_no_idle_map_gives_a_reader_the_data_of_another_volume(vg, cluster, one,
     vg.make("gone", "small", "named", "open", "audited")
     vg.works(one, "lvcreate -qy -i 2 -L 4M -n striped vg")
     vg.works(two, "lvchange -qay vg/striped")
-    watch = '[[rule]]\nid = "watch"\nmode = "audit"\non = ["mount"]\nmatch = { device = ["lv:vg/audited"] }\n'
+    watch = POLICY.replace('"volumes"', '"watch"').replace("wwn-0x5000c5*", "lv:vg/audited") + 'mode = "audit"\n'
     vg.load_policy(two, watch + POLICY)
     two.spawn("exec sleep 900 3</dev/vg/open")
     before = {name: table(vg, two, name) for name in ("open", "audited")}
