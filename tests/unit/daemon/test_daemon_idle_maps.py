@@ -19,6 +19,7 @@ from enforcer.kernel.abi import GuardState
 from enforcer.model.resource import DevNum
 from enforcer.storage import dmtable
 from enforcer.workflow.requests.lease_stage import LeaseStage
+from enforcer.workflow.volumes.groups import SEARCH_AGAIN_NS
 from enforcer.workflow.volumes.idle_maps import IdleMaps
 from enforcer.workflow.volumes.old_maps import EVERY_S
 from tools.rig import HANG_S
@@ -250,6 +251,24 @@ def test_a_group_that_has_left_the_disk_of_a_map_is_searched(tmp_path, others, t
         assert node.table == table
 
     on_a_standby(tmp_path, scenario)
+
+
+@standing_by
+async def test_a_disk_that_was_read_before_multipath_took_it_is_used_through_its_map(node: Standby) -> None:
+    host, carrier = node.host, DevNum(253, 40)
+    host.disks.write(DISK, 0, bytes(8192))
+    node.before_load = fails
+    for dev in (BLANK, carrier):
+        if dev == carrier:
+            host.disks.mapper.names[dev], host.disks.mapper.multipath[dev] = ("mpathb", "mpath-3b"), [BLANK]
+            host.machine.dm(dev.minor, *host.disks.mapper.names[dev], "sdb", size=32768)
+            await host.announce(dev)
+        host.disks.write(dev, 0, lvm_head({0: 7}, seqno=9))
+        await node.round()
+    node.before_load = lambda: None
+    host.loop.now_s += SEARCH_AGAIN_NS / 1e9
+    await node.mounts()
+    assert node.table == MOVED._replace(below=carrier)
 
 
 @pytest.mark.parametrize("mode", ["audit", "off"])
