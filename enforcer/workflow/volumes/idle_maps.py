@@ -17,9 +17,11 @@ import math
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
+from functools import partial
 
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
+from enforcer.model.pools import PoolKind
 from enforcer.model.resource import Device, DevNum
 from enforcer.model.volumes import lies_on_volumes
 from enforcer.storage import caches, dmtable, names
@@ -27,12 +29,13 @@ from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.dmtable import DmState, DmTable, DmTarget
 from enforcer.storage.lvm import locks, tables
 from enforcer.storage.lvm.metadata import Volume
+from enforcer.storage.pools.labels import read_label
 from enforcer.storage.stack import read_layer
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.portions import in_portions
 from enforcer.workflow.volumes.comparison import fits, is_behind, is_being_changed, plain_volume
-from enforcer.workflow.volumes.groups import Groups, Seen
+from enforcer.workflow.volumes.groups import METADATA, Groups, Seen
 from enforcer.workflow.volumes.loads import Load, VolumeTable
 from enforcer.workflow.volumes.old_maps import Behind, OldMaps
 
@@ -195,14 +198,26 @@ class IdleMaps:
         return seen if seen.complete else None
 
     async def _targets(self, volume: Volume, seen: Seen) -> tuple[DmTarget, ...]:
-        """Build the table of a plain volume. There is none if one of its disks could be taken for a copy."""
+        """Build the table of a plain volume. There is none if one of its disks may be the wrong one."""
         disks = {dev: uuid for dev, uuid in seen.disks.items() if uuid in volume.disks()}
         unmapped = {dev: uuid for dev, uuid in disks.items() if not any(map(lies_on_volumes, self._devices.above(dev)))}
-        if unmapped and not await self._groups.are_unique(unmapped):
-            name = f"{seen.states[0].name}/{volume.name}"
-            log.warning("the map of %s is not reloaded, because two LUNs have the UUID of one of its disks", name)
+        if unmapped and (doubt := await self._doubt(unmapped)):
+            log.warning("the map of %s/%s is not reloaded, because %s", seen.states[0].name, volume.name, doubt)
             return ()
         return tables.targets_for(volume, {uuid: dev for dev, uuid in disks.items()})
+
+    async def _doubt(self, disks: Mapping[DevNum, str]) -> str | None:
+        """Say why one of these disks may not be the physical volume whose label it has."""
+        if not await self._groups.are_unique(disks):
+            return "two LUNs have the UUID of one of its disks"
+        for dev in disks:  # with its superblock at the end, a member of md begins like its array
+            try:
+                label = await self._disks.ask(METADATA, dev, partial(read_label, self._disks, dev, PoolKind.MD))
+            except OSError as error:
+                return f"{dev} cannot be read: {error}"
+            if label.pools:
+                return f"{dev} is a member of an md array"
+        return None
 
     async def _switch(
         self, found: _Map, targets: tuple[DmTarget, ...], seen: Seen, *, for_use: bool, beside_readers: bool

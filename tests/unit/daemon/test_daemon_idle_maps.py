@@ -26,7 +26,7 @@ from tools.rig import HANG_S
 from tools.rig.disks import Does
 from tools.rig.gate import c_text
 from tools.rig.group import map_of
-from tools.rig.labels import EXTENT, FIRST, lvm_head, volume_names
+from tools.rig.labels import EXTENT, FIRST, lvm_head, md_label, volume_names
 from tools.rig.mapper import Linear
 
 X = map_of(0)
@@ -251,6 +251,16 @@ def test_a_group_that_has_left_the_disk_of_a_map_is_searched(tmp_path, others, t
         assert node.table == table
 
     on_a_standby(tmp_path, scenario)
+
+
+@standing_by
+async def test_no_map_is_reloaded_onto_a_member_of_an_array_that_shows_the_label_of_the_array(node: Standby) -> None:
+    node.host.disks.write(DISK, 0, bytes(8192))
+    node.host.disks.write(BLANK, 0, lvm_head({0: 7}, seqno=9))
+    at = 32768 * 512 - 8192  # version 1.0
+    node.host.disks.write(BLANK, at, md_label(b"array", at=at))
+    await node.round()
+    assert node.table == ERROR and not await node.mounts()
 
 
 @standing_by
