@@ -77,17 +77,26 @@ def volume_names(volume: int) -> tuple[str, str]:
     return f"vg-lv{volume}", f"LVM-{VG}{volume:032}"
 
 
-def lvm_head(extents: Mapping[int, int], *, seqno: int = 1, group: str = "vg", each: int = 1) -> bytes:
+def lvm_head(
+    extents: Mapping[int, int],
+    *,
+    seqno: int = 1,
+    group: str = "vg",
+    each: int = 1,
+    names: Mapping[int, str] | None = None,
+    more: str = "",
+) -> bytes:
     """The beginning of the only disk of a group. Volume 3 is ``lv3``.
 
-    ``extents``: the first extent of each volume. ``each``: how many it has.
+    ``extents``: the first extent of each volume. ``each``: how many it has. ``more``: the text of other volumes.
     """
+    names = {volume: f"lv{volume}" for volume in extents} | dict(names or {})
     volumes = "".join(
-        f'lv{volume} {{\nid = "{volume:032}"\nstatus = ["READ", "WRITE", "VISIBLE"]\nsegment1 {{\n'
+        f'{names[volume]} {{\nid = "{volume:032}"\nstatus = ["READ", "WRITE", "VISIBLE"]\nsegment1 {{\n'
         f'start_extent = 0\nextent_count = {each}\ntype = "striped"\nstripes = ["pv0", {extent}]\n}}\n}}\n'
         for volume, extent in extents.items()
     )
-    return _lvm_head(group, VG, _PV, f"seqno = {seqno}\n", volumes)
+    return _lvm_head(group, VG, _PV, f"seqno = {seqno}\n", volumes + more)
 
 
 class Volume(NamedTuple):

@@ -41,12 +41,16 @@ class Mapper(OpenDisk):
         self.opens: dict[DevNum, int] = {}
         self.failed: set[DevNum] = set()  # paths that their map has given up
         self.queues = False  # a map without a path holds I/O back
+        self.takes_tables = False  # the daemon's own loads succeed
+        self._loaded: dict[DevNum, dmtable.DmTarget] = {}
 
     def remove(self, dev: DevNum) -> None:
         for maps in (self.names, self.linear, self.multipath, self.others, self.opens):
             maps.pop(dev, None)
 
     def ioctl(self, request: int, argument: Any = 0) -> Any:
+        if self.takes_tables and request in (dmtable.DM_TABLE_LOAD, dmtable.DM_DEV_SUSPEND):
+            return self._replace(request, bytes(argument))
         flags, _, _, number = _HEADER.unpack_from(argument)[7:11]
         dev = decode_dev(number)
         if not (dev in self.names or dev in self.linear or dev in self.multipath or dev in self.opens):
@@ -56,6 +60,20 @@ class Mapper(OpenDisk):
         name, uuid = self.names.get(dev, ("", ""))
         answer = _message(dev, target, name, uuid, self.opens.get(dev, 0))
         argument[: len(answer)] = answer
+        return 0
+
+    def _replace(self, request: int, argument: bytes) -> int:
+        """Load a linear table or an error table, or make it live. The map is named by its uuid."""
+        uuid = _HEADER.unpack_from(argument)[12].rstrip(b"\0").decode()
+        (dev,) = (dev for dev, names in self.names.items() if names[1] == uuid)
+        if request == dmtable.DM_TABLE_LOAD:
+            (self._loaded[dev],) = dmtable.parse(argument).targets
+        elif (target := self._loaded.pop(dev)).type == "linear":
+            below, start = target.params.decode().split()
+            self.others.pop(dev, None)
+            self.linear[dev] = Linear(int(start), target.length, DevNum.parse(below))
+        else:
+            self.others[dev] = target.type
         return 0
 
     def _target(self, dev: DevNum, *, table: bool) -> bytes:

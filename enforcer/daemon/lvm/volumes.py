@@ -38,6 +38,7 @@ class Volumes:
         self.double_writes = parts.double_writes
         self.wishes = parts.wishes
         self.groups = parts.groups
+        self.idle_maps = parts.idle_maps
         self.verbs = VolumeVerbs(client, self._parts, self.handovers)
 
     def stages(self, programs: Sequence[str], agreement: Agreement) -> VolumeStages:

@@ -13,11 +13,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import math
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
+from typing import NamedTuple
 
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
@@ -46,13 +46,21 @@ _NO_REQUEST = 0  # in the place of a request's number
 
 class _Outcome(Enum):
     RELOADED = auto()
-    BUSY = auto()  # it is open, or a command of LVM is at work
+    BUSY = auto()  # it is in use or has changed, or a command of LVM is at work
+    OPEN = auto()  # a reader has it open
     FAILED = auto()
     KEPT = auto()  # there is no better table
 
 
 #: Unless the map or the group on its disks changes. The group may have left those, and a disk may grow or come back.
-_AGAIN_S = {_Outcome.FAILED: 60, _Outcome.KEPT: 600}
+_AGAIN_S = {_Outcome.OPEN: 0, _Outcome.FAILED: 60, _Outcome.KEPT: 600}
+
+
+class Left(NamedTuple):
+    """A map that has not followed its group."""
+
+    behind: Behind
+    is_open: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +81,7 @@ class IdleMaps:
         self._devices, self._leases, self._disks, self._groups = devices, leases, disks, groups
         self._behind: Mapping[DevNum, Behind] = {}
         self._woken = asyncio.Event()
-        self._left: dict[DevNum, tuple[Behind, float]] = {}  # as it was then, and until when by the boot clock
+        self._left: dict[DevNum, tuple[Left, float]] = {}  # and until when, by the boot clock
         self._switching: dict[DevNum, asyncio.Task[_Outcome]] = {}
         self._last_reload: dict[DevNum, int] = {}
         self.reloads = 0
@@ -84,6 +92,10 @@ class IdleMaps:
         found = filter(None, (self._devices.known.get(device.dev) for device in devices))
         ours = (k for k in found if k.device.error_table or (k.guarding.guarded and not k.guarding.audit))
         return [k.device.dev for k in ours if lies_on_volumes(k.device) and not k.device.system]
+
+    def stuck(self) -> dict[DevNum, Left]:
+        """List the maps that have not followed their group, and that a first use could not reload either."""
+        return {dev: left for dev, (left, _) in self._left.items() if not (left.is_open and _ends_by_use(left.behind))}
 
     async def reloaded_since(self, reloads: int, devices: Collection[DevNum]) -> bool:
         """Tell whether one of them has got another table since ``reloads`` had this value. One under way is awaited."""
@@ -113,20 +125,20 @@ class IdleMaps:
 
     def _hear(self, behind: Mapping[DevNum, Behind]) -> None:
         self._behind = behind
-        self._left = {dev: left for dev, left in self._left.items() if left[0] == behind.get(dev)}
+        self._left = {dev: left for dev, left in self._left.items() if left[0].behind == behind.get(dev)}
         if any(map(self._is_due, behind)):
             self._woken.set()
 
     def _is_due(self, dev: DevNum) -> bool:
         known = self._devices.known.get(dev)
-        if known is None or boot_ns() < self._left.get(dev, (None, -math.inf))[1]:
+        if known is None or (dev in self._left and boot_ns() < self._left[dev][1]):
             return False
         return bool(self.among([known.device])) and not self._is_wanted(dev)
 
     async def _follow_all(self) -> None:
         async for dev, behind in in_portions(self._behind.items()):
-            if self._is_due(dev) and (again_s := _AGAIN_S.get(await self._follow(dev, for_use=False))):
-                self._left[dev] = behind, boot_ns() + again_s * 1e9
+            if self._is_due(dev) and (outcome := await self._follow(dev, for_use=False)) in _AGAIN_S:
+                self._left[dev] = Left(behind, outcome is _Outcome.OPEN), boot_ns() + _AGAIN_S[outcome] * 1e9
 
     def _is_used(self, dev: DevNum) -> bool:
         return self._leases.uses.seems_used(dev) or self._devices.used_uncounted([dev])
@@ -144,8 +156,10 @@ class IdleMaps:
             if found is None:
                 return _Outcome.KEPT
             state = await asyncio.to_thread(self._state_between_commands, found)
-            if state.suspended or (state.opens and not for_use):
+            if state.suspended:
                 return _Outcome.BUSY
+            if state.opens and not for_use:
+                return _Outcome.OPEN
             seen = await self._whole_group(found.table)
         except BlockingIOError:
             return _Outcome.BUSY
@@ -242,6 +256,7 @@ class IdleMaps:
                 outcome = await asyncio.to_thread(self._replace, found, table, group, beside_readers=beside_readers)
                 if outcome is _Outcome.RELOADED:
                     self._last_reload[dev] = self.reloads = self.reloads + 1
+                    self._left.pop(dev, None)
                 if outcome is not _Outcome.BUSY:  # a failure may have left a loaded table
                     await self._devices.look_at([dev])
                 return outcome
@@ -274,3 +289,9 @@ class IdleMaps:
         else:
             log.info("the map of %s has followed its group", name)
         return _Outcome.RELOADED
+
+
+def _ends_by_use(behind: Behind) -> bool:
+    """Tell whether a first use would reload a map that only readers have open."""
+    table, seen = behind
+    return seen.complete and plain_volume(table, seen) is not None and (not table.stretches or fits(table, seen))
