@@ -196,6 +196,9 @@ class ManagerFencings:
 
         It was running then, so no earlier fencing has ended it. But a later one may be over already.
         """
+        if name == (boot.name or key[0]):  # it has gone by that name all along
+            boot.name = name
+            return boot
         del self._boots[key]
         if renamed := before.new_boot(key[0], name):
             self._boots[key] = renamed

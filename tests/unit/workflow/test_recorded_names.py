@@ -1,0 +1,41 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What a boot's record of its name in the cluster manager changes about its fencings, and what it does not."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from lab_node import ME, OTHER, run, turn
+from test_manager_fencings import FENCED, Lab, done, silent
+from test_manager_fencings import lab as lab
+
+from enforcer.model.lease import Holder, NodeRecord
+from enforcer.model.manager_names import entry
+from enforcer.workflow.leasing.manager_fencings import ManagerFencings
+
+
+@pytest.fixture
+def shared(lab: Lab) -> Lab:
+    lab.fencings = ManagerFencings(lab.view, lab.node.store, ME.node, shared_store=True)
+    return lab
+
+
+def poll(lab: Lab, at_s: float, names: dict[Holder, str]) -> None:
+    async def once() -> None:
+        task = asyncio.create_task(lab.fencings.run())
+        await turn(20)
+        task.cancel()
+
+    lab.now_s, lab.view.told = at_s, ()
+    lab.node.store.seen = tuple(NodeRecord(x, "", (entry(x.boot_id, name),), live=True) for x, name in names.items())
+    run(once())
+
+
+def test_a_boot_that_records_the_name_of_its_node_is_not_counted_anew(shared: Lab) -> None:
+    poll(shared, 0, {OTHER: ""})
+    poll(shared, 100, {OTHER: ""})
+    silent(shared, 102)  # as when the other node's Pacemaker joins
+    poll(shared, 105, {OTHER: ""})
+    poll(shared, 110, {OTHER: OTHER.node})
+    assert shared.look(120, done(118)) == {OTHER.node} and shared.recorded == FENCED
