@@ -55,14 +55,12 @@ class ManagerNames:
 
     def nodes(self, name: str) -> list[str]:
         """List the nodes that the manager may mean by a name."""
-        return sorted({node for node, _ in self._boots(name)})
+        return sorted({node for (node, _), recorded in self._recorded.items() if fits(name, node, recorded)})
 
     def ambiguity(self, name: str) -> str:
-        """Say which nodes share a name; "" if it fits one at most. A boot that was renamed is one node."""
-        nodes = self.nodes(name)
-        if len(nodes) < 2 or len({boot_id for _, boot_id in self._boots(name)}) < 2:
-            return ""
-        return f"the name {name} fits {' and '.join(nodes)}"
+        """Say which nodes share a name; "" if it fits one at most."""
+        nodes = self._namesakes(name)
+        return f"the name {name} fits {' and '.join(nodes)}" if nodes else ""
 
     def findings(self) -> list[Finding]:
         """Make one finding for each name that fits several nodes."""
@@ -70,10 +68,13 @@ class ManagerNames:
         for name in sorted({name.lower(): name for name in sorted(self._recorded.values()) if name}.values()):
             if why := self.ambiguity(name):
                 said = f"in Pacemaker, {why}, so a fencing of it frees no lease"
-                retire = " or ".join(f"enforcer node retire {quote(node)}" for node in self.nodes(name))
+                retire = " or ".join(f"enforcer node retire {quote(node)}" for node in self._namesakes(name))
                 remedy = f"give each node its own name in corosync.conf; if one has left for good: {retire}"
                 found.append(finding("peer-name-ambiguous", name, said, remedy))
         return found
 
-    def _boots(self, name: str) -> list[Boot]:
-        return [boot for boot, recorded in self._recorded.items() if fits(name, boot[0], recorded)]
+    def _namesakes(self, name: str) -> list[str]:
+        """List the nodes with this name, whatever its case, if there are several. A renamed boot is one node."""
+        boots = [boot for boot, recorded in self._recorded.items() if (recorded or boot[0]).lower() == name.lower()]
+        nodes = sorted({node for node, _ in boots})
+        return nodes if len(nodes) > 1 and len({boot_id for _, boot_id in boots}) > 1 else []

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 from lab_node import ME, OTHER, run, turn
@@ -13,6 +14,8 @@ from test_manager_fencings import lab as lab
 from enforcer.model.lease import Holder, NodeRecord
 from enforcer.model.manager_names import entry
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
+
+THIRD = replace(OTHER, node="db", boot_id="boot-of-db")
 
 
 @pytest.fixture
@@ -39,3 +42,11 @@ def test_a_boot_that_records_the_name_of_its_node_is_not_counted_anew(shared: La
     poll(shared, 105, {OTHER: ""})
     poll(shared, 110, {OTHER: OTHER.node})
     assert shared.look(120, done(118)) == {OTHER.node} and shared.recorded == FENCED
+
+
+@pytest.mark.parametrize("recorded", ["db", "DB"])
+def test_a_name_that_also_fits_a_node_without_a_record_frees_nothing_in_any_case(shared: Lab, recorded: str) -> None:
+    for at_s in (0, 100):
+        poll(shared, at_s, {OTHER: recorded, THIRD: ""})
+    assert not shared.look(110, done(108, "db")) and not shared.recorded
+    assert [each.subject for each in shared.fencings.names.findings()] == [recorded]
