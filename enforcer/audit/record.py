@@ -74,6 +74,8 @@ def build(origin: Origin, intent: Intent, verdict: Verdict, *, at: datetime | No
         record["forbidden"] = verdict.forbidden
     if verdict.may_not_ask is not None:
         record["may_not_ask"] = verdict.may_not_ask
+    if verdict.needs_rebuild:
+        record["needs_rebuild"] = True
     if verdict.waited is not None:
         record["waited"] = {"step": for_terminal(verdict.waited.step), "us": verdict.waited.ns // 1000}
     if verdict.judged is not None:

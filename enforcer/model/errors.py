@@ -81,6 +81,11 @@ class ReportDue(StoreStopped):
     """The lease store is rebuilt already, and only waits for this node's report."""
 
 
+def needs_rebuild(error: EnforcerError) -> bool:
+    """Tell whether only ``enforcer store rebuild`` ends this error."""
+    return isinstance(error, StoreStopped) and not isinstance(error, ReportDue)
+
+
 class StoreFull(StoreUnavailable):
     """The lease store answers reads, but has no room for another record."""
 

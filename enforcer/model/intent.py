@@ -120,4 +120,5 @@ class Verdict:
     lease_mode: Mode | None = None  # of the lease that ``token`` belongs to
     forbidden: bool | None = None  # of a refusal by the policy: the rule's own verdict is "refuse"
     may_not_ask: bool | None = None  # of Source.FAIL_MODE: a security module has kept the caller from asking
+    needs_rebuild: bool = False  # of Source.STORE: it is stopped until somebody rebuilds it
     self_test: bool = False  # the refusal that ``enforcer selftest`` has asked for

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from enforcer.model.clean_release import CleanRelease
+from enforcer.model.errors import EnforcerError, needs_rebuild
 from enforcer.model.extents import Extents
 from enforcer.model.resource import Mode, ResourceId
 
@@ -143,6 +144,12 @@ class Denied:
     joining: bool = False  # the time has gone to this node's wait for a namesake, at the start of its session
     users: tuple[HeldLease, ...] = ()  # the uses of other nodes that have no lease, each described as one
     may_be_over: bool = False  # those uses may have ended just now, which their nodes would soon tell
+    needs_rebuild: bool = False  # the store is stopped until somebody rebuilds it
+
+    @classmethod
+    def by(cls, error: EnforcerError) -> Denied:
+        """Refuse because of an error, whose hint becomes the remedy."""
+        return cls(Standing.UNKNOWN, str(error), remedy=error.hint, needs_rebuild=needs_rebuild(error))
 
 
 @dataclass(frozen=True, slots=True)

@@ -167,7 +167,7 @@ ERRNO = (
         '            reason = f"the lease store did not answer: no decision within {budget_s:.1f} s"\n'
         '            return Denied(Standing.UNKNOWN, reason, remedy="enforcer doctor")\n'
         "        except EnforcerError as error:\n"
-        "            return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)\n",
+        "            return Denied.by(error)\n",
         "        except (TimeoutError, EnforcerError):\n"
         "            me, now, none = self.holder, utc_now(), Guarantee.NONE\n"
         "            mine = (Lease(c.resource, c.mode, me, 1, now, none, {}) for c in claims)\n"
@@ -223,7 +223,7 @@ DEAD_MUTANTS = (
         "enforcer/cluster/etcd/store.py",
         '            return Denied(Standing.UNKNOWN, reason, remedy="enforcer doctor")\n'
         "        except EnforcerError as error:\n"
-        "            return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)\n",
+        "            return Denied.by(error)\n",
         "            return Denied(Standing.UNKNOWN, reason)\n"
         "        except EnforcerError as error:\n"
         "            return Denied(Standing.UNKNOWN, str(error))\n",

@@ -20,7 +20,7 @@ from enforcer.cli.output import Output
 from enforcer.cli.viewer import choice, records
 from enforcer.cli.viewer._mount_points import MountPoints
 from enforcer.linux.presence import exists
-from enforcer.model.errors import REBUILD, EnforcerError, Exit
+from enforcer.model.errors import EnforcerError, Exit
 from enforcer.model.escape import for_terminal
 
 _MOST = 20  # events with one number
@@ -68,7 +68,7 @@ def run(options: Namespace, output: Output) -> int:
 
 def _is_rebuilt_since(logs: choice.Logs, record: Record) -> bool:
     """Tell whether a refusal advises a rebuild that has been done. A pipe cannot be read again."""
-    if REBUILD not in record.remedy or record.when is None or _has_pipe(logs):
+    if record.raw.get("needs_rebuild") is not True or record.when is None or _has_pipe(logs):
         return False
     rebuilds = reader.ALL.also(lambda each: each.kind == "store-rebuild", "store-rebuild").by_time(record.when)
     return any(records.newest_first(choice.Logs(logs.paths), rebuilds, 1))

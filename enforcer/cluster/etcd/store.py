@@ -203,7 +203,7 @@ class EtcdStore:
             reason = f"the lease store did not answer: no decision within {budget_s:.1f} s"
             return Denied(Standing.UNKNOWN, reason, remedy="enforcer doctor")
         except EnforcerError as error:
-            return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
+            return Denied.by(error)
 
     async def _acquire(self, claims: frozenset[Claim], facts: Mapping[str, str], budget_s: float) -> Granted | Denied:
         if not claims:

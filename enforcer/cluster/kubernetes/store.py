@@ -101,7 +101,7 @@ class KubernetesStore:
             return Denied(Standing.UNKNOWN, reason, remedy=f"{LOOK}; {WEBHOOK}")
         except EnforcerError as error:
             self._looks.sweep_soon()
-            return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
+            return Denied.by(error)
 
     async def release(self, resources: frozenset[ResourceId], token: int) -> None:
         await self._grants.release(resources, token)

@@ -17,7 +17,15 @@ from enforcer.cluster.store import Telling
 from enforcer.daemon.rounds.covered_uses import CoveredUses
 from enforcer.daemon.rounds.neighbours import Neighbours
 from enforcer.model.deadlines import ROUND_S
-from enforcer.model.errors import EnforcerError, LeaseLost, NoSession, ReportDue, StoreStopped, StoreUnavailable
+from enforcer.model.errors import (
+    EnforcerError,
+    LeaseLost,
+    NoSession,
+    ReportDue,
+    StoreStopped,
+    StoreUnavailable,
+    needs_rebuild,
+)
 from enforcer.model.lease import HeldLease
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.leases import Leases
@@ -94,7 +102,7 @@ class Reconciler:
         except (StoreUnavailable, LeaseLost) as error:
             if not self._state.trouble:
                 log.warning("the lease store: %s; no lease is granted meanwhile", error)
-            self._state.trouble, self._state.stopped = str(error), _needs_rebuild(error)
+            self._state.trouble, self._state.stopped = str(error), needs_rebuild(error)
             self._state.no_session = isinstance(error, NoSession)
             self._neighbours.publish_again()
         except EnforcerError as error:
@@ -134,7 +142,3 @@ class Reconciler:
         await self._neighbours.tell_uses(self._covered.used)
         for hear in self.told:
             await hear(leases)
-
-
-def _needs_rebuild(error: EnforcerError) -> bool:
-    return isinstance(error, StoreStopped) and not isinstance(error, ReportDue)

@@ -72,6 +72,8 @@ class Refusals:
         self.note(request, first if told else None)
         if told and first is not None:
             refusal = request.refuse(first.source, first.reason, first.remedy)  # this disk may have another rule
-            return replace(refusal, blocking=first.blocking, veto=first.veto, told=True)
+            return replace(
+                refusal, blocking=first.blocking, veto=first.veto, needs_rebuild=first.needs_rebuild, told=True
+            )
         why = "this command was refused before, so what it has read of the group may be out of date"
         return replace(request.refuse(Source.POLICY, why, "run it again"), told=told)

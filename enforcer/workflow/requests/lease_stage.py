@@ -145,7 +145,7 @@ class LeaseStage:
         try:
             return await (self._whole.grant(request, device, acquire) if self._whole and request.pools else acquire())
         except EnforcerError as error:
-            return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
+            return Denied.by(error)
 
     async def _denied(self, request: Request, denied: Denied, *, takes_over: bool = True) -> Verdict | NotYet:
         if (denied.blocking or denied.users) and not request.holder_fenced:
@@ -177,7 +177,7 @@ class LeaseStage:
         source = Source.VETO if denied.veto else Source.STORE
         reason = self._leases.kept.explain(self._reason(request, denied), denied.blocking)
         refusal = request.refuse(source, reason, _remedy(request, denied))
-        return replace(refusal, blocking=denied.blocking, veto=denied.veto)
+        return replace(refusal, blocking=denied.blocking, veto=denied.veto, needs_rebuild=denied.needs_rebuild)
 
     def _reason(self, request: Request, denied: Denied) -> str:
         """In the words of the rule, if it has any and every holder lives. A stranded lease needs our own words."""

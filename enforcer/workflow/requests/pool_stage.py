@@ -107,7 +107,8 @@ class PoolStage:
             first = await self._watch.refused.blocking(thread, pool, device, for_driver=entry.op is abi.Op.POOL)
             if first is not None:
                 why = f"this command was refused another member of the {pool}: {first.reason}"
-                return replace(request.refuse(Source.STORE, why, first.remedy), blocking=first.blocking)
+                refusal = request.refuse(Source.STORE, why, first.remedy)
+                return replace(refusal, blocking=first.blocking, needs_rebuild=first.needs_rebuild)
         return GO_ON
 
     async def _of_btrfs(self, request: Request, device: Device) -> frozenset[Pool]:

@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Collection
+from dataclasses import replace
 from functools import partial
 
 from enforcer.cluster.kubernetes.pods import Pods
@@ -84,7 +85,7 @@ class SharedWriters:
             until_ns = min(boot_ns() + _MOST_WAIT_S * 1e9, deadline_ns - _LAST_STAGES_S * 1e9)
             return await self._questions.ask(holders, int(until_ns))
         except StoreUnavailable as error:
-            return Denied(Standing.UNKNOWN, f"its other writers cannot be asked: {error}", remedy=error.hint)
+            return replace(Denied.by(error), reason=f"its other writers cannot be asked: {error}")
 
     async def run(self) -> None:
         """Answer in each round, until it is cancelled."""

@@ -19,7 +19,7 @@ from functools import partial
 
 from enforcer.kernel import abi
 from enforcer.model.clock import boot_ns
-from enforcer.model.errors import EnforcerError
+from enforcer.model.errors import EnforcerError, needs_rebuild
 from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.model.request_clock import step
 from enforcer.model.resource import Device, ResourceId
@@ -64,7 +64,7 @@ class VolumeChanges:
         except OSError as error:
             verdict = request.refuse(Source.POLICY, f"the label of {disk.name} cannot be read: {error}", "try again")
         except EnforcerError as error:
-            verdict = request.refuse(Source.STORE, str(error), error.hint)
+            verdict = replace(request.refuse(Source.STORE, str(error), error.hint), needs_rebuild=needs_rebuild(error))
         if verdict is not None and verdict.effect is Effect.REFUSE:
             self._refusals.note(request, verdict)
         return verdict

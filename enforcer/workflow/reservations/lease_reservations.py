@@ -173,7 +173,7 @@ class Reservations:
                     if refusal := await self._try(member, [r for r in wanted if r.lun == lun]):
                         return Denied(Standing.UNKNOWN, refusal, remedy=shows(lun))
                 except EnforcerError as error:
-                    return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
+                    return Denied.by(error)
                 self._note_unreserved_use(member)  # the use of an earlier permit may have begun meanwhile
         return None
 
@@ -474,7 +474,7 @@ async def _if_evicted(member: Membership, in_use: bool) -> Denied | None:
         try:
             entry = await _read_entry(member)
         except EnforcerError as error:
-            return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
+            return Denied.by(error)
         if in_use and not member.in_use():
             return Denied(Standing.UNKNOWN, f"{lun}: its use has ended meanwhile", remedy="try again")
     if entry is not None and entry.deposed and member.in_use():

@@ -15,7 +15,7 @@ from functools import partial
 from enforcer.cluster.claims import all_readable, may_take_over, refusal
 from enforcer.cluster.store import LeaseStore
 from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import Denied, HeldLease, Liveness, Standing
+from enforcer.model.lease import Denied, HeldLease, Liveness
 from enforcer.model.pools import is_pool
 from enforcer.model.request_clock import during
 from enforcer.model.resource import ResourceId
@@ -51,7 +51,7 @@ async def evict(
         for pool in pools:
             await during(STORE, reservations.rosters.change(pool.lease.resource.lun, partial(_freeing, pool)))
     except EnforcerError as error:
-        return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
+        return Denied.by(error)
     return None
 
 
