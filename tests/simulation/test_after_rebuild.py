@@ -57,6 +57,8 @@ def test_each_node_says_at_once_that_the_store_grants_again(tmp_path, capsys):
     after_restore(story)
     assert ADVICE in explained("before")
     assert all(ADVICE not in said and "rebuilt since" in said for said in map(explained, ("node-0", "node-1")))
+    (tmp_path / "reworded").write_text((tmp_path / "node-0").read_text().replace(ADVICE, "have the store rebuilt"))
+    assert "rebuilt since" in explained("reworded")
 
 
 def test_a_node_that_cannot_report_says_why_and_asks_for_no_second_rebuild(monkeypatch):
