@@ -232,7 +232,7 @@ async def put_together(
     features = together(features, warnings, homes, hold, cib_wiring.wire(cib, view), room_wiring.wire(base))
     features = together(features, health_wiring.wire_store_room(base.store))
     features = together(features, Feature(findings=(lambda: cib.found, *([comparer.findings] if comparer else []))))
-    features = together(features, standby_wiring.wire(base, core, outdated.watch, accept))
+    features = together(features, standby_wiring.wire(base, core, outdated.watch, lvm.volumes, accept))
     features = together(features, Feature(status=(pending.status,), loops=(files.run,)))
 
     # The parts that stand in front of all features.

@@ -16,6 +16,7 @@ _WORDS: Mapping[str, str] = {
     Cause.POLICY: "its policy refuses the use",
     Cause.OUTDATED: "it has an outdated stack there",
     Cause.DISK: "it cannot reach all of the stack",
+    Cause.MAP: "its map is older than its group",
     Cause.SELF_FENCING: "the lease promises no cut or reset",
     Cause.RESERVATION: "the lease has no reservation",
     Cause.EVICTION: "it cannot evict the holder",

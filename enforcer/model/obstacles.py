@@ -15,6 +15,7 @@ class Cause(StrEnum):
     POLICY = "policy"  # the policy refuses the use
     OUTDATED = "outdated"  # a stack on the disk is outdated
     DISK = "disk"  # a disk of the stack is missing, unreachable, or known by an old size
+    MAP = "map"  # the map of a volume cannot follow its group
     SELF_FENCING = "self-fencing"  # the node has a cut or a watchdog, and the lease promises none
     RESERVATION = "reservation"  # the node reserves the LUN, and the holder has not
     EVICTION = "eviction"  # the holder has reserved the LUN, and the node could not evict it

@@ -15,6 +15,7 @@ from enforcer.daemon.standby.disks import StackDisks, ways_to
 from enforcer.daemon.standby.dry_run import DryRun
 from enforcer.daemon.standby.holder_mounts import HolderMounts
 from enforcer.daemon.standby.stacks import HeldStack, held_by_others
+from enforcer.daemon.standby.stuck_maps import StuckMaps
 from enforcer.daemon.standby.takeovers import EVERY_NS, Takeovers
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS
@@ -37,12 +38,14 @@ class Readiness:
         devices: Devices,
         made_of: Callable[[], object],
         disks: StackDisks,
+        maps: StuckMaps,
         dry_run: DryRun,
         takeovers: Takeovers,
         mounts: HolderMounts,
     ) -> None:
         self._node, self._devices, self._made_of = node, devices, made_of
         self._disks, self._dry_run, self._takeovers, self._mounts = disks, dry_run, takeovers, mounts
+        self._maps = maps
         self._leases: tuple[HeldLease, ...] = ()
         self._checked_with: object = None
         self._wake = asyncio.Event()
@@ -104,7 +107,7 @@ class Readiness:
         seen = [(lease, ways) for lease in stack.leases if (ways := ways_to(self._devices, lease))]
         if not seen:
             return None
-        if obstacle := await self._disks.obstacle(stack, seen):
+        if obstacle := await self._disks.obstacle(stack, seen) or self._maps.obstacle(stack):
             return obstacle
         for lease, ways in seen:
             if obstacle := await self._dry_run.obstacle(lease, ways) or await self._takeovers.obstacle(lease):

@@ -9,23 +9,28 @@ from functools import partial
 from enforcer.daemon.backends import make_mount_board
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
+from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.daemon.standby.disks import StackDisks
 from enforcer.daemon.standby.dry_run import DryRun
 from enforcer.daemon.standby.holder_mounts import HolderMounts
 from enforcer.daemon.standby.readiness import Readiness
+from enforcer.daemon.standby.stuck_maps import StuckMaps
 from enforcer.daemon.standby.takeovers import Takeovers
 from enforcer.workflow._outdated.watch import OutdatedWatch
 from enforcer.workflow.requests._outdated_stage import refuse_outdated
 
 
-def wire(base: Base, core: Core, outdated: OutdatedWatch, accept: Callable[[], Sequence[str]]) -> Feature:
+def wire(
+    base: Base, core: Core, outdated: OutdatedWatch, volumes: Volumes, accept: Callable[[], Sequence[str]]
+) -> Feature:
     node, devices, policy = base.me.node, core.devices, base.policy
     if devices.alone:
         return Feature()
 
     def made_of() -> object:
         catalogue = devices.catalogue
-        return catalogue.changes, catalogue.judgements, policy.now.generation, devices.others, [*outdated.review()]
+        stacks = [*outdated.review()], volumes.idle_maps.stuck()
+        return catalogue.changes, catalogue.judgements, policy.now.generation, devices.others, stacks
 
     mounts = HolderMounts(make_mount_board(base.store))
     readiness = Readiness(
@@ -33,6 +38,7 @@ def wire(base: Base, core: Core, outdated: OutdatedWatch, accept: Callable[[], S
         devices,
         made_of,
         StackDisks(node, devices, policy, base.disks),
+        StuckMaps(node, devices, volumes.idle_maps.stuck, volumes.groups.are_copies),
         DryRun(node, devices, policy, partial(refuse_outdated, outdated, devices.table), mounts.on),
         Takeovers(base.settings, accept, devices, base.disks, base.reserved, core.reservations),
         mounts,

@@ -48,7 +48,7 @@ def findings(node):
     return {each["code"] for each in status["findings"] if each["severity"] != "info"}
 
 
-def test_an_error_table_keeps_the_links_of_its_map_and_is_no_finding(site):
+def test_an_error_table_keeps_the_links_of_its_map_and_the_holder_is_told(site):
     one, two = site.nodes
     before = findings(two)
 
@@ -59,10 +59,12 @@ def test_an_error_table_keeps_the_links_of_its_map_and_is_no_finding(site):
         site.sh(one, "lvcreate -s -n snap -L 8m data/ext4")
         pace.until(60, lambda: has("error"), "the map gets no error table", every_s=2)
         site.sh(two, "udevadm settle; test -b /dev/data/ext4; systemctl is-active dev-data-ext4.device")
-        assert findings(two) <= before
+        pace.until(120, lambda: "standby-not-ready" in findings(one), "the holder is not told", every_s=5)
+        assert findings(two) - before == {"cannot-take-over"}
         site.sh(one, "lvremove -y data/snap")
         pace.until(60, lambda: has("linear"), "the map does not come back", every_s=2)
         site.sh(two, "udevadm settle; test -b /dev/data/ext4 -a -b /dev/disk/by-label/ext4")
+        pace.until(120, lambda: findings(two) <= before, "the finding stays", every_s=5)
     assert not writes
 
 

@@ -1,0 +1,70 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds the maps of another node's volumes that cannot follow their group here. A failover would get no good table."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from shlex import quote
+
+from enforcer.daemon.standby.stacks import HeldStack
+from enforcer.model.obstacles import Cause, Obstacle
+from enforcer.model.resource import DevNum, ResourceId
+from enforcer.model.volumes import VOLUME
+from enforcer.storage import names
+from enforcer.storage.lvm import tables
+from enforcer.workflow.disks.catalogue import KnownDevices
+from enforcer.workflow.volumes.comparison import plain_volume
+from enforcer.workflow.volumes.idle_maps import Left
+from enforcer.workflow.volumes.old_maps import Behind
+
+
+class StuckMaps:
+    """Goes by the last reload that was tried, and reads no disk. ``are_copies``: a rule calls these LUNs so."""
+
+    def __init__(
+        self,
+        node: str,
+        devices: KnownDevices,
+        stuck: Callable[[], Mapping[DevNum, Left]],
+        are_copies: Callable[[Collection[ResourceId]], bool],
+    ) -> None:
+        self._node, self._devices, self._stuck, self._are_copies = node, devices, stuck, are_copies
+
+    def obstacle(self, stack: HeldStack) -> Obstacle | None:
+        """Name the first such map. The LUN of a lease does not tell, because the volume may have left the map's."""
+        for dev, left in self._stuck().items():
+            known, volumes = self._devices.known.get(dev), _volumes_of(left.behind)
+            for lease in (each for each in stack.leases if volumes.intersection(each.resource.path)):
+                if known and self._are_copies(known.device.resources) is self._are_copies([lease.resource]):
+                    why, remedy = self._words(left)
+                    said = f"the map of {left.behind.table.name} on {self._node} cannot follow its group, because {why}"
+                    return Obstacle.to(lease, Cause.MAP, said, remedy)
+        return None
+
+    def _words(self, left: Left) -> tuple[str, str]:
+        (table, seen), node = left.behind, self._node
+        if not seen.complete:
+            return (
+                "a disk of the group is missing",
+                f"map all disks of {table.group} to {node}, and scan for them there",
+            )
+        group, name = seen.states[0], quote(table.map_name)
+        volume, named = group.by_uuid.get(table.uuid.lv), group.volumes.get(table.volume)
+        if volume is None or named not in (None, volume) or tables.became_part(table.volume, table.uuid, group):
+            return "the volume was replaced", f"on {node}: dmsetup remove {name}, and activate the plain volumes again"
+        if plain_volume(table, seen) is None:
+            remedy = f"remove the snapshot, or let the move end; or on {node}: dmsetup remove {name}"
+            return "the volume has a snapshot, is being moved, or is not linear or striped", remedy
+        if left.is_open:
+            return "it is open", f"on {node}, end its reader: fuser -v /dev/mapper/{name}"
+        return "its reload has failed", f"for the cause, on {node}: journalctl -u enforcerd"
+
+
+def _volumes_of(behind: Behind) -> set[str]:
+    """List what leases call the volume of a map, the volume that has its name now, and the parts of both."""
+    table, uuids = behind.table, {behind.table.uuid.lv}
+    for group in behind.seen.states[:1]:
+        meant = (group.by_uuid.get(table.uuid.lv), group.volumes.get(table.volume))
+        if group.uuid == table.uuid.vg or group.name == table.group:
+            uuids.update(part.uuid for volume in filter(None, meant) for part in group.parts(volume))
+    return {VOLUME + names.sanitise(uuid) for uuid in uuids}
