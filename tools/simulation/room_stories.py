@@ -88,6 +88,20 @@ def _run_fills_during_a_grant(site: Site) -> None:
 
 
 @story(_CUT)
+def _run_fills_during_a_grant_for_two(site: Site) -> None:
+    """The second caller finds the lease here, without its promise. It gets no permit that would keep the lease."""
+    settle(site)
+    other = _hold(site, disk=1)
+    uses = [Use(site, Step("open")) for _ in range(2)]
+    assert site.nodes[0].conditions.wait_for("grant", 1)
+    with filled(site.nodes[0], RUN, "spent"):
+        assert not any(use.worked() for use in uses)
+        other.end()
+        for disk in (1, 0):
+            Attempt(site, Step("mount", 1, disk=disk)).must_work("stuck", 2).worked()
+
+
+@story(_CUT)
 def _cut_with_a_full_run(site: Site) -> None:
     """The revoker cannot note what it has deleted. The disk comes back when there is room."""
     settle(site)

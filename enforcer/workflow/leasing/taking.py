@@ -198,7 +198,7 @@ class Taking:
                     ("the release of an old lease of {}", device.dev), self._releases.try_release(resource)
                 )
 
-    def _ours(self, wanted: frozenset[ResourceId], need: Need) -> Granted | None:
+    def _ours(self, wanted: frozenset[ResourceId], need: Need) -> Granted | Denied | None:
         """What is live here already needs neither the store nor the LUN's turn: whoever gives it back looks for the
         permit in the same step of the loop in which the table says CLOSING."""
         held = [self._held[h] for h in (most_specific(self._held, r) for r in wanted) if h is not None]
@@ -215,6 +215,8 @@ class Taking:
         if any(Action.PERMIT not in lifecycle.step(h.life, asked)[1] for h in held):
             return None
         leases = tuple(h.lease for h in held)
+        if any(lease.resource in self._held.changed for lease in leases) and (denied := self._publish()):
+            return denied  # the guard would refuse, and the permit would keep a lease that holds up all others
         self._permit(leases, need)
         self._vetoes.cleans.used(leases, need.facts.get("kind", ""))
         return Granted(max(lease.token for lease in leases), leases, False)
