@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -46,7 +46,6 @@ class ThisSite:
             {resource: frozenset(pool.resource for pool in pools_of(lease)) for resource, lease in mine.items()},
             frozenset(resource for resource, x in mine.items() if text(mapping(x, "facts"), "unit") in _PACEMAKER),
             reasons=tuple((lun, text(each, "message", 1024)) for each in about for lun in texts(each, "luns")),
-            barred=any(text(each, "state") in ("free", "conflict") for each in _held(data, mine)),
         )
 
     def outdated(self) -> frozenset[str]:
@@ -67,11 +66,6 @@ class ThisSite:
     def note(self, line: tables.Line) -> None:
         with contextlib.suppress(EnforcerError):
             self._client.ask("hold-layers", {"device": line.disk, "anew": True})
-
-
-def _held(data: Mapping[str, object], mine: Collection[ResourceId]) -> Iterator[Mapping[str, object]]:
-    names = set(map(str, mine))
-    return (each for each in mappings(data, "devices") if set() < set(texts(each, "resources")) <= names)
 
 
 def _device(told: Mapping[str, object]) -> Device:

@@ -45,7 +45,6 @@ class Told:
     by_pacemaker: frozenset[ResourceId] = frozenset()  # leases that its agents have taken
     outdated: frozenset[str] = frozenset()  # the names of such stacks
     reasons: tuple[tuple[str, str], ...] = ()  # a LUN, and a sentence about its leases
-    barred: bool = False  # the guard admits no new use of a leased device, as of an outdated one
 
 
 class NodeStacks:

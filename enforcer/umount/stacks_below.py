@@ -97,9 +97,14 @@ class Stacks:
         self._tops: dict[DevNum, Device] | None = None
 
     def plan(self, scene: Scene, *, is_unmounted: bool = False) -> Release:
-        below, told = self._below, self._site.ask()
-        if told.barred:
-            told = replace(told, outdated=self._site.outdated())
+        told = self._site.ask()
+        planned = self._plan(told, scene, is_unmounted=is_unmounted)
+        if planned.steps and (outdated := self._site.outdated()):  # that question takes longer
+            return self._plan(replace(told, outdated=outdated), scene, is_unmounted=is_unmounted)
+        return planned
+
+    def _plan(self, told: Told, scene: Scene, *, is_unmounted: bool) -> Release:
+        below = self._below
         found = {each.dev: each for each in told.devices if each.dev in below.devices}
         if self._tops is None:
             self._tops = found

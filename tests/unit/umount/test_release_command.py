@@ -26,6 +26,7 @@ class Holder(Node):
         self.array().thin_pool("md0").mount("vg-v", "/srv")
         self.write("etc/fstab", "/dev/vg/v /srv ext4 noauto\n")
         self.ran, self.trouble, self.has_daemon = [], "", True
+        self.doubt, self.outdated = "", []
 
     def ask(self, verb, _fields=None):
         if not self.has_daemon:
@@ -37,7 +38,8 @@ class Holder(Node):
         ]
         leases = [{"resource": str(each), "holder": me} for each in self.leases]
         leases.append({"resource": f"{A}/p9", "holder": {**me, "node": "node-2"}})
-        return {**me, "devices": devices, "leases": leases, "trouble": self.trouble} if verb == "who" else {}
+        who = {**me, "devices": devices, "leases": leases, "trouble": self.trouble, "doubt": self.doubt}
+        return who if verb == "who" else {"outdated": self.outdated}
 
     def run(self, command, _within_s):
         self.ran += [command[0]] * (command[0] != "udevadm")
@@ -110,3 +112,9 @@ def test_a_release_does_not_begin_without_daemon_or_store_but_an_umount_does(nod
     vars(node).update(fault)
     assert node.command("--release", "/srv")[0] == code and node.ran == []
     assert node.command(*confirmed(node)) == (0, "umount /srv\n/srv is unmounted\n")
+
+
+def test_an_outdated_array_is_not_stopped_whatever_state_its_devices_show(node):
+    node.outdated = [{"stack": "/dev/md0"}]  # as 0.6.0 tells it
+    code, said = node.command(*confirmed(node, "--release"))
+    assert code == 1 and "/dev/md0 is outdated" in said and "mdadm" not in node.ran
