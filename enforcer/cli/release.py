@@ -49,7 +49,8 @@ class ThisSite:
         )
 
     def outdated(self) -> frozenset[str]:
-        return frozenset(text(each, "stack") for each in mappings(self._client.ask("status"), "outdated"))
+        stacks = mappings(self._client.ask("status"), "outdated")  # 0.6.0 names only the highest layer of each
+        return frozenset(name for each in stacks for name in (text(each, "stack"), *texts(each, "layers")))
 
     def line_of(self, directory: str) -> tables.Line | None:
         with contextlib.suppress(OSError, ValueError):

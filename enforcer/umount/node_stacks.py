@@ -43,7 +43,7 @@ class Told:
     devices: tuple[Device, ...]
     leases: Mapping[ResourceId, frozenset[ResourceId]]  # of this node, each with those of its pools
     by_pacemaker: frozenset[ResourceId] = frozenset()  # leases that its agents have taken
-    outdated: frozenset[str] = frozenset()  # the names of such stacks
+    outdated: frozenset[str] = frozenset()  # the names of such layers
     reasons: tuple[tuple[str, str], ...] = ()  # a LUN, and a sentence about its leases
 
 

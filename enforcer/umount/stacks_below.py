@@ -38,7 +38,7 @@ class Site(Protocol):
         """Ask for the devices and leases of this node. Raises EnforcerError, also if the store does not answer."""
 
     def outdated(self) -> frozenset[str]:
-        """Name the outdated stacks. Raises EnforcerError."""
+        """Name the outdated layers. Raises EnforcerError."""
 
     def line_of(self, directory: str) -> Line | None:
         """Find the line of fstab that mounts a disk there."""

@@ -49,6 +49,7 @@ def _entry(layers: list[Outdated], catalogue: Catalogue) -> dict[str, object]:
     return {
         "stack": main.running.name,
         "kind": str(main.running.kind),
+        "layers": sorted({layer.running.name for layer in layers}),
         "leased_to": main.holder,
         "message": str(main),
         "stop": stop,

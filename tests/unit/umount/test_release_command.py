@@ -118,3 +118,9 @@ def test_an_outdated_array_is_not_stopped_whatever_state_its_devices_show(node):
     node.outdated = [{"stack": "/dev/md0"}]  # as 0.6.0 tells it
     code, said = node.command(*confirmed(node, "--release"))
     assert code == 1 and "/dev/md0 is outdated" in said and "mdadm" not in node.ran
+
+
+def test_an_outdated_pool_is_not_stopped_although_another_layer_names_its_stack(node):
+    node.outdated = [{"stack": "vg/other", "layers": ["/dev/md0", "vg/other", "vg/pool"]}]
+    code, said = node.command(*confirmed(node, "--release"))
+    assert code == 1 and "vg/pool is outdated" in said and node.ran == ["umount"]
