@@ -34,6 +34,8 @@ class ThisSite:
         data = self._client.ask("who", {"nearby": True})
         if trouble := text(data, "trouble", 1024):
             raise EnforcerError(f"the lease store does not answer: {trouble}", hint="enforcer status")
+        if doubt := text(data, "doubt", 1024):
+            raise EnforcerError(doubt, hint="enforcer status")
         me = text(data, "node"), text(data, "boot_id")
         mine = {
             ResourceId.parse(text(lease, "resource")): lease

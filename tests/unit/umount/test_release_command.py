@@ -124,3 +124,9 @@ def test_an_outdated_pool_is_not_stopped_although_another_layer_names_its_stack(
     node.outdated = [{"stack": "vg/other", "layers": ["/dev/md0", "vg/other", "vg/pool"]}]
     code, said = node.command(*confirmed(node, "--release"))
     assert code == 1 and "vg/pool is outdated" in said and node.ran == ["umount"]
+
+
+def test_a_store_that_may_have_lost_leases_does_not_prove_a_release(node):
+    node.doubt, node.leases = "the store may have lost leases: it was restored", {}
+    code, said = node.command("--release", "--plan", "/srv")
+    assert code == 1 and node.doubt in said and "holds no lease" not in said
