@@ -4,13 +4,13 @@
 from __future__ import annotations
 
 import contextlib
-import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from enforcer._control_client import Client
 from enforcer._next_boot import layers, tables
+from enforcer._next_boot.links import Links
 from enforcer.audit.loose import mapping, mappings, text, texts
 from enforcer.cli.leased_pools import pools_of
 from enforcer.model.errors import EnforcerError
@@ -56,8 +56,8 @@ class ThisSite:
 
     def line_of(self, directory: str) -> tables.Line | None:
         with contextlib.suppress(OSError, ValueError):
-            found = tables.read(self._root / "etc/fstab", resolve=os.path.normpath)
-            target = os.path.normpath(Path.cwd() / directory)
+            resolve = Links(self._root).resolve
+            found, target = tables.read(self._root / "etc/fstab", resolve=resolve), resolve(str(Path.cwd() / directory))
             return next((line for line in found if line.disk and line.target == target), None)
         return None
 

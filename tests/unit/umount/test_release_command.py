@@ -130,3 +130,11 @@ def test_a_store_that_may_have_lost_leases_does_not_prove_a_release(node):
     node.doubt, node.leases = "the store may have lost leases: it was restored", {}
     code, said = node.command("--release", "--plan", "/srv")
     assert code == 1 and node.doubt in said and "holds no lease" not in said
+
+
+def test_a_line_whose_directory_leads_through_a_link_is_unmounted_and_found_again(node):
+    node.write("etc/fstab", "/dev/vg/v /data ext4 noauto\n")
+    (node.root / "data").symlink_to("srv")
+    digest = json.loads(node.command("--release", "--plan", "--json", "/srv")[1])["digest"]
+    code, said = node.command("--release", f"--confirm={digest}", "/data")
+    assert code == 0 and node.ran[0] == "umount" and said.endswith("on any node: enforcer mount /srv\n")
