@@ -63,8 +63,21 @@ class ThisSite:
 
     def devices_of(self, line: tables.Line) -> Iterator[str]:
         noted = layers.read(self._root, "starts").get(line.disk) or layers.read(self._root).get(line.disk, ())
-        paths = (line.disk, *(x.name if x.name.startswith("/") else f"/dev/{x.name}" for x in reversed(noted)))
+        paths = (line.disk, *(path for layer in reversed(noted) for path in self._paths_of(layer)))
         return (path for path in paths if layers.is_there(self._root, path))
+
+    def _paths_of(self, layer: layers.Layer) -> Iterator[str]:
+        """Find the device of a noted layer. The old number of an array or a bcache may be another one's by now."""
+        from enforcer.storage import sysfs
+        from enforcer.storage.pools import md
+
+        if layer.kind == layers.MD:
+            for place in self._root.glob("sys/block/md*"):
+                with contextlib.suppress(sysfs.Unreadable, ValueError):
+                    if (array := md.array_in(place / "md")) and array.id == layer.uuid.replace("-", ""):
+                        yield f"/dev/{place.name}"
+        elif layer.kind != layers.BCACHE:
+            yield str(Path("/dev", layer.name))
 
     def note(self, line: tables.Line) -> None:
         with contextlib.suppress(EnforcerError):

@@ -5,12 +5,15 @@ from __future__ import annotations
 
 import json
 import shlex
+from uuid import UUID
 
 import pytest
 from lab_release import A, B, Node
 
 from enforcer._control_client import Client
+from enforcer._next_boot import layers
 from enforcer.cli.main import main
+from enforcer.cli.release import ThisSite
 from enforcer.cli.verbs import umount, uses
 from enforcer.model.errors import NotListening
 from enforcer.umount import carry_out, places, planner, releasing, stacks_below
@@ -138,3 +141,12 @@ def test_a_line_whose_directory_leads_through_a_link_is_unmounted_and_found_agai
     digest = json.loads(node.command("--release", "--plan", "--json", "/srv")[1])["digest"]
     code, said = node.command("--release", f"--confirm={digest}", "/data")
     assert code == 0 and node.ran[0] == "umount" and said.endswith("on any node: enforcer mount /srv\n")
+
+
+@pytest.mark.parametrize(("uuid", "paths"), [(bytes(range(16)), ["/dev/md0"]), (b"\1" * 16, [])])
+@pytest.mark.parametrize("name", ["/dev/md0", "/dev/md127"])
+def test_the_array_below_a_stopped_volume_is_found_by_its_uuid_and_not_by_its_old_number(node, name, uuid, paths):
+    node.write("dev/md0", "")
+    node.write(layers.FILE, json.dumps({"lines": {"/dev/vg/v": [[layers.MD, name, str(UUID(bytes=uuid)), False]]}}))
+    site = ThisSite(None, node.root)
+    assert [*site.devices_of(site.line_of("/srv"))] == paths
