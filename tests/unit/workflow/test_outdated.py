@@ -152,6 +152,13 @@ def test_an_array_is_started_again_by_its_uuid_before_the_volume_on_it(standby: 
     assert [each["start"] for each in standby.hears()] == [f"{assemble} && lvchange -ay -K vg/v"]
 
 
+def test_a_stack_lists_each_of_its_outdated_layers(standby: Standby) -> None:
+    standby.md(0, bytes(range(16)), "sda", "sdb")
+    standby.map(0, "vg-a", lv_uuid("a"), "cache", "md0")
+    standby.map(1, "vg-b", lv_uuid("b"), "cache", "md0")
+    assert [each["layers"] for each in standby.hears()] == [["/dev/md0", "vg/a", "vg/b"]]
+
+
 def test_under_a_lease_of_the_whole_disk_the_kernel_passes_only_the_plain_volume_and_asks_about_lvm(standby) -> None:
     standby.thin_pool()
     standby.map(4, "vg-plain", lv_uuid("x"), "linear", "sda")
