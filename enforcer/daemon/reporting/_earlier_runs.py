@@ -10,11 +10,13 @@ import contextlib
 import io
 import os
 import re
+from functools import partial
 from pathlib import Path
 
 from enforcer.audit.record import event_id
 from enforcer.audit.view import Record
 from enforcer.linux import atomic_file
+from enforcer.linux.late_writes import LateWrites
 
 _FILE = "event-numbers"  # in the run directory
 _BLOCK = 1000
@@ -35,6 +37,7 @@ class EventNumbers:
     def __init__(self, run_dir: Path, log_dir: Path, boot_id: str) -> None:
         self._file = run_dir / _FILE
         self._most = used_numbers(run_dir)
+        self._late = LateWrites()
         start = re.escape(event_id(boot_id, 0).removesuffix("0").encode())
         logged = re.findall(rb'"id":"%b(\d{1,17})"' % start, _tail(log_dir))  # older versions keep no such file
         self.use(max(map(int, logged), default=0))
@@ -43,7 +46,7 @@ class EventNumbers:
         if number > self._most:
             self._most = (number // _BLOCK + 1) * _BLOCK
             with contextlib.suppress(OSError):
-                atomic_file.write(self._file, f"{self._most}\n")
+                self._late.attempt(self._file, partial(atomic_file.write, self._file, f"{self._most}\n"))
 
 
 def last_record(log_dir: Path) -> str:

@@ -13,6 +13,7 @@ from pathlib import Path
 from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import KernelEvent
 from enforcer.linux import atomic_file
+from enforcer.linux.late_writes import LateWrites
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
@@ -94,6 +95,7 @@ class LeftoverMounts:
         self._uses = uses
         self._disks = disks
         self._file = file
+        self._late = LateWrites()
         self._wake = asyncio.Event()
         self._seen: object = None
         self._had: set[str] = set()  # like all below, the names of leases
@@ -145,8 +147,9 @@ class LeftoverMounts:
         self._pids = {key: pid for key, pid in self._pids.items() if key in self._due_ns}
         if had != self._had:
             self._had = had
-            with contextlib.suppress(OSError):  # only a name is lost
-                await asyncio.to_thread(atomic_file.write, self._file, "".join(f"{key}\n" for key in had))
+            write = partial(atomic_file.write, self._file, "".join(f"{key}\n" for key in had))
+            with contextlib.suppress(OSError):
+                await asyncio.to_thread(self._late.attempt, self._file, write)
 
     def _in_use(self, lease: Lease) -> list[DevNum]:
         return [dev for dev in self._devices.counted_for(lease.resource) if self._devices.uses.in_use(dev)]

@@ -23,6 +23,7 @@ from typing import NamedTuple
 from enforcer.cluster.attendance import Attended
 from enforcer.cluster.store import LeaseStore
 from enforcer.linux import atomic_file
+from enforcer.linux.late_writes import LateWrites
 from enforcer.model.deadlines import Deadlines
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Guarantee, Liveness
@@ -76,6 +77,7 @@ class Comparison:
         self._missed = luns.missed
         self._seen = self._load()
         self._noted = frozenset(self._seen)
+        self._late = LateWrites()
         self._searches: dict[_Writer, _Search] = {}
         self._reads: dict[str, asyncio.Task[None]] = {}
         self._turns = asyncio.Semaphore(_AT_ONCE)
@@ -200,8 +202,9 @@ class Comparison:
         """Let the next daemon of this boot know the keys that were seen. Without the note, it reads them again."""
         if self._seen != self._noted:
             self._noted = frozenset(self._seen)
+            file, text = self._luns.place / _SEEN, json.dumps([self._reservations.me.boot_id, *self._seen])
             with contextlib.suppress(OSError):
-                atomic_file.write(self._luns.place / _SEEN, json.dumps([self._reservations.me.boot_id, *self._seen]))
+                self._late.attempt(file, lambda: atomic_file.write(file, text))
 
     def _load(self) -> set[_Writer]:
         with contextlib.suppress(OSError, ValueError, TypeError):
