@@ -28,7 +28,7 @@ from enforcer.storage import clusterfs, contents
 from enforcer.storage.contents import HEAD_BYTES, Read
 from enforcer.storage.lvm import label, metadata
 from enforcer.storage.pools import nvlist
-from enforcer.storage.pools.labels import parse_label
+from enforcer.storage.pools.labels import has_drbd_metadata, parse_label
 from enforcer.storage.vetoes.marks import Damaged
 
 _MOST_VOLUMES = 16
@@ -38,7 +38,6 @@ _SECTOR = 512
 _SWAP = (4096 - 10, b"SWAPSPACE2")  # its header never changes, so two copies would look alike for ever
 #: All nodes write there by design: SBD, Oracle ASM and GFS2.
 _WRITTEN_BY_ALL = ((0, b"SBD_SBD_"), (32, b"ORCLDISK"), (65536, b"\x01\x16\x19\x70\x00\x00\x00\x01"))
-_DRBD_MAGICS = (b"\x83\x74\x02\x6b", b"\x83\x74\x02\x6c", b"\x83\x74\x02\x6d")  # struct meta_data_on_disk
 _MD_MAGIC = struct.pack("<II", 0xA92B4EFC, 1)  # struct mdp_superblock_1
 _XFS_RECORD = b"\xfe\xed\xba\xbe"  # XLOG_HEADER_MAGIC_NUM
 _LUKS2_DATA = re.compile(rb'"segments"\s*:\s*\{.*?"offset"\s*:\s*"([0-9]{1,18})"', re.DOTALL)
@@ -110,7 +109,7 @@ class _Reading:
         """Read what a use of the area changes beyond its head."""
         self.left_out |= any(head.startswith(magic, at) for at, magic in _WRITTEN_BY_ALL)
         self.left_out |= bool(clusterfs.ocfs2_uuid(head))
-        self.left_out |= area.read(area.size // 4096 * 4096 - 4096, 64)[60:] in _DRBD_MAGICS
+        self.left_out |= has_drbd_metadata(area.read, area.size)
         if head.startswith(b"XFSB"):
             _find_log_head(area, head)
         for inner in self._inner(area, head) if layers else ():

@@ -26,6 +26,7 @@ _Read = Callable[[int, int], bytes]  # offset and length
 _MD_MAGIC = 0xA92B4EFC  # include/uapi/linux/raid/md_p.h
 _DDF_MAGIC = b"\xde\x11\xde\x11"  # super-ddf.c of mdadm
 _IMSM_MAGIC = b"Intel Raid ISM Cfg Sig. "  # super-intel.c
+_DRBD_MAGICS = (b"\x83\x74\x02\x6b", b"\x83\x74\x02\x6c", b"\x83\x74\x02\x6d")  # struct meta_data_on_disk
 _LUKS_MAGIC = b"LUKS\xba\xbe"  # of both versions
 _ZFS_LABEL = 256 << 10  # vdev_label_t, include/sys/vdev_impl.h
 _ZFS_LIST_AT = 16 << 10
@@ -93,6 +94,18 @@ def is_luks(disks: DiskAccess, dev: DevNum) -> bool:
     """Tell whether a device has the header of LUKS, which hides any label. Not for the loop. Raises OSError."""
     with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
         return disk.read(0, len(_LUKS_MAGIC)) == _LUKS_MAGIC
+
+
+def is_below_drbd(disks: DiskAccess, dev: DevNum) -> bool:
+    """Tell whether a device has the internal metadata of DRBD. Not for the loop. Raises OSError."""
+    size = _size(disks, dev)
+    with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
+        return has_drbd_metadata(disk.read, size)
+
+
+def has_drbd_metadata(read: _Read, size: int) -> bool:
+    """Look at the end of a device of ``size`` bytes. Raises OSError."""
+    return _within(read, size)(size // 4096 * 4096 - 4096, 64)[60:] in _DRBD_MAGICS
 
 
 def parse_label(read: _Read, size: int, kind: PoolKind) -> Label:

@@ -23,13 +23,13 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
 from enforcer.model.pools import PoolKind
 from enforcer.model.resource import Device, DevNum
-from enforcer.model.volumes import lies_on_volumes
+from enforcer.model.volumes import lies_on_volumes, volume_name
 from enforcer.storage import caches, dmtable, names
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.dmtable import DmState, DmTable, DmTarget
 from enforcer.storage.lvm import locks, tables
 from enforcer.storage.lvm.metadata import Volume
-from enforcer.storage.pools.labels import read_label
+from enforcer.storage.pools.labels import is_below_drbd, read_label
 from enforcer.storage.stack import read_layer
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.leases import Leases
@@ -224,8 +224,12 @@ class IdleMaps:
         """Say why one of these disks may not be the physical volume whose label it has."""
         if not await self._groups.are_unique(disks):
             return "two LUNs have the UUID of one of its disks"
-        for dev in disks:  # with its superblock at the end, a member of md begins like its array
+        for dev in disks:  # with its metadata at the end or elsewhere, a driver's device begins like the disk below
+            if upper := [each for each in self._devices.above(dev) if each.start is None and not volume_name(each)]:
+                return f"{dev} lies below {upper[0].name}"
             try:
+                if await self._disks.ask(METADATA, dev, partial(is_below_drbd, self._disks, dev)):
+                    return f"{dev} lies below DRBD"
                 label = await self._disks.ask(METADATA, dev, partial(read_label, self._disks, dev, PoolKind.MD))
             except OSError as error:
                 return f"{dev} cannot be read: {error}"

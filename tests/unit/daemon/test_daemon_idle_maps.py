@@ -264,6 +264,28 @@ async def test_no_map_is_reloaded_onto_a_member_of_an_array_that_shows_the_label
 
 
 @standing_by
+async def test_no_map_is_reloaded_onto_the_disk_of_a_drbd_that_is_down(node: Standby) -> None:
+    node.host.disks.write(DISK, 0, bytes(8192))
+    node.host.disks.write(BLANK, 0, lvm_head({0: 7}, seqno=9))
+    node.host.disks.write(BLANK, 32768 * 512 - 4096 + 60, b"\x83\x74\x02\x6b")
+    await node.round()
+    assert node.table == ERROR and not await node.mounts()
+
+
+@standing_by
+async def test_no_map_is_reloaded_onto_a_disk_while_a_driver_stands_on_it(node: Standby) -> None:
+    host, upper = node.host, DevNum(253, 40)
+    host.disks.mapper.names[upper] = "cached", ""
+    host.disks.mapper.others[upper] = "writecache"  # its metadata is on another disk
+    host.machine.dm(upper.minor, "cached", "", "sdc", size=32768)
+    await host.announce(upper)
+    host.disks.write(DISK, 0, bytes(8192))
+    host.disks.write(LOCAL, 0, lvm_head({0: 7}, seqno=9))
+    await node.round()
+    assert node.table == ERROR and not await node.mounts()
+
+
+@standing_by
 async def test_a_disk_that_was_read_before_multipath_took_it_is_used_through_its_map(node: Standby) -> None:
     host, carrier = node.host, DevNum(253, 40)
     host.disks.write(DISK, 0, bytes(8192))
