@@ -22,20 +22,21 @@ class OwnManagerName:
         self._changed = changed
         self._stored = ""
         with suppress(OSError, UnicodeError):
-            self._stored = manager_names.names_in(self._file.read_text("utf-8").splitlines()).get(boot_id, "")
-        self._name = self._stored
+            stored = self._file.read_text("utf-8").strip()
+            self._stored = stored if boot_id in manager_names.names_in([stored]) else ""
+        self._entry = self._stored
 
-    def hear(self, name: str) -> None:
+    def hear(self, name: str, cluster: str = "") -> None:
         """Take note of an answer of the manager."""
-        if name != self._name:
-            self._name = name
+        entry = manager_names.entry(self._boot_id, name, cluster) if name else ""
+        if entry != self._entry:
+            self._entry = entry
             self._changed()
 
     def entry(self) -> str:
         """Return the entry to publish, or "". Each round calls it, so a file that found no room is written later."""
-        entry = manager_names.entry(self._boot_id, self._name) if self._name else ""
-        if self._name != self._stored:
+        if self._entry != self._stored:
             with suppress(OSError):
-                atomic_file.write(self._file, entry + "\n")
-                self._stored = self._name
-        return entry
+                atomic_file.write(self._file, self._entry + "\n")
+                self._stored = self._entry
+        return self._entry

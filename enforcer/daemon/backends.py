@@ -145,11 +145,11 @@ def make_view(
     notice: Callable[[str, str, Mapping[str, object]], None],
     disks: DiskAccess | None = None,
     configured: Callable[[Sequence[Managed]], None] = lambda _: None,
-    named: Callable[[str], None] = lambda _: None,
+    named: Callable[[str, str], None] = lambda *_: None,
 ) -> ClusterView:
     """The cluster manager. ``resolve``: what a device is now; ``notice`` tells of its quorum.
 
-    ``configured`` is told of its resources, and ``named`` of its name for this node, whenever they were read.
+    ``configured`` is told of its resources, and ``named`` of its names for node and cluster, whenever they were read.
     """
     if settings.cluster.view is ViewKind.NONE:
         return NoCluster()

@@ -18,7 +18,7 @@ entry                             means
 ``about-disk:initiator:NAME``     storage knows it by this name; only if it reserves LUNs
 ``about-disk:host:NAME``          its host name, unless that is the node's name
 ``about-disk:system-id:ID``       its LVM system ID, unless that is the node's name
-``about-disk:manager:BOOT:NAME``  the name that the cluster manager gives that boot (``manager_names.py``)
+``about-disk:manager:BOOT:NAME/CLUSTER``  the name that the cluster manager gives that boot (``manager_names.py``)
 ``about-disk:unleased:LUN``       it may use this guarded LUN without a lease, any for ``*``, none for ``-``
 ``about-disk:use:KIND:RESOURCE``  it can write there without a lease; KIND is ``system`` for its own system, or ``data``
 ``about-disk:claims:RUNS``        the listed LUNs that it may use without a lease (``disk_claims.py``), from 0.7.0 on

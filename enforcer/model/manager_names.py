@@ -2,29 +2,40 @@
 """Matches the cluster manager's names of nodes with those in the lease store. No I/O.
 
 Each boot publishes the name that the manager gives it. The entry has the boot id, because a store may keep a node's
-entries through a reboot. A boot without an entry goes by its node's name.
+entries through a reboot. A boot without an entry goes by its node's name. The entry ends with a hash of the cluster's
+name, if that has one, because two clusters may share a store.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from shlex import quote
 
+from enforcer.model.disk_content import short_hash
 from enforcer.model.disk_facts import MANAGER_NAME
 from enforcer.model.findings import Finding, finding
 from enforcer.model.lease import NodeRecord
 from enforcer.model.roster import Boot, boot_of
 
 
-def entry(boot_id: str, name: str) -> str:
+def entry(boot_id: str, name: str, cluster: str = "") -> str:
     """Write the entry that a boot publishes."""
-    return f"{MANAGER_NAME}{boot_id}:{name}"
+    return f"{MANAGER_NAME}{boot_id}:{name}/{short_hash(cluster) if cluster else ''}"
+
+
+def _read(entries: Iterable[str]) -> Iterator[tuple[str, str, str]]:
+    """Yield the boot id, the name and the cluster's hash of each entry."""
+    for each in entries:
+        if each.startswith(MANAGER_NAME):
+            boot_id, _, rest = each.removeprefix(MANAGER_NAME).partition(":")
+            name, _, cluster = rest.rpartition("/")
+            if name:
+                yield boot_id, name, cluster
 
 
 def names_in(entries: Iterable[str]) -> dict[str, str]:
     """Read the manager's names among a node's entries, by boot id."""
-    told = [each.removeprefix(MANAGER_NAME).partition(":") for each in entries if each.startswith(MANAGER_NAME)]
-    return {boot_id: name for boot_id, _, name in told if name}
+    return {boot_id: name for boot_id, name, _ in _read(entries)}
 
 
 def fits(name: str, node: str, recorded: str) -> bool:
@@ -37,6 +48,7 @@ class ManagerNames:
 
     def __init__(self) -> None:
         self._recorded: dict[Boot, str] = {}  # "" for none
+        self._clusters: dict[Boot, str] = {}  # their hashes, "" for none
 
     def learn(self, records: Iterable[NodeRecord], also: Iterable[Boot] = ()) -> None:
         """Replace the boots by those in the records, and ``also`` these.
@@ -44,9 +56,12 @@ class ManagerNames:
         A boot keeps its name while it is known, because a new session or the node's next boot may replace its record.
         """
         boots, told = {*also}, dict[Boot, str]()
+        clusters = dict(self._clusters)
         for record in records:
             boots.add(boot_of(record.holder))
-            told |= {(record.holder.node, boot_id): name for boot_id, name in names_in(record.luns).items()}
+            for boot_id, name, cluster in _read(record.luns):
+                told[record.holder.node, boot_id], clusters[record.holder.node, boot_id] = name, cluster
+        self._clusters = {boot: clusters.get(boot, "") for boot in boots}
         self._recorded = {boot: told.get(boot) or self.recorded(boot) for boot in boots}
 
     def recorded(self, boot: Boot) -> str:
@@ -61,6 +76,12 @@ class ManagerNames:
         """Say which nodes share a name; "" if it fits one at most."""
         nodes = self._namesakes(name)
         return f"the name {name} fits {' and '.join(nodes)}" if nodes else ""
+
+    def other_cluster(self, boot: Boot, this_node: str) -> str:
+        """Say that a boot has recorded another cluster than this node; "" if it has not, or if one has none."""
+        ours = {cluster for (node, _), cluster in self._clusters.items() if node == this_node and cluster}
+        theirs = self._clusters.get(boot)
+        return f"{boot[0]} has that name in another cluster" if ours and theirs and theirs not in ours else ""
 
     def findings(self) -> list[Finding]:
         """Make one finding for each name that fits several nodes."""

@@ -71,12 +71,12 @@ class PacemakerView:
         power_agents: Iterable[str] = (),
         active_groups: Callable[[], frozenset[str]] = frozenset,
         configured: Callable[[tuple[Managed, ...]], None] = lambda _: None,
-        named: Callable[[str], None] = lambda _: None,
+        named: Callable[[str, str], None] = lambda *_: None,
     ) -> None:
         """``locate``: what a device path means here now, called in a thread; ``changed``: quorate, as it is pushed;
         ``group_of``: the LVM volume group that a disk belongs to, or "", raises OSError; ``power_agents``: fence agents
         that switch a node off, beside those that are known; ``active_groups``: those with a volume in the kernel;
-        ``configured``: the resources with devices, after each look; ``named``: this node's name in Pacemaker, too."""
+        ``configured``: the resources with devices, after each look; ``named``: this node and its cluster, too."""
         self._active_groups, self._configured = active_groups, configured
         self._named = named
         self._last: Look | None = None
@@ -241,7 +241,7 @@ class PacemakerView:
             self._last = votes, read_state(state), read_configuration(configuration), devices
             self._configured(self._last[2].managed)
             if me := self._last[1].member(votes.node_id):
-                self._named(me.name)
+                self._named(me.name, self._last[2].cluster)
             return self._last
         except Unreadable as error:
             raise StoreUnavailable(str(error), hint="crm_mon -1") from None

@@ -66,6 +66,7 @@ class Configuration:
 
     managed: tuple[Managed, ...]
     startup_fencing: bool = True  # nodes that were never seen count as unclean
+    cluster: str = ""  # its name, if it has just one
 
 
 def read_configuration(text: bytes) -> Configuration:
@@ -90,7 +91,9 @@ def _of_element(root: Element) -> Configuration:
     primitives = (found for found in _primitives(resources, ()) if not reader.is_fence_device(found[0]))
     found = (reader.managed(primitive, around) for primitive, around in primitives)
     startup = all(value.lower() in ("true", "yes", "y", "on", "1") for value in reader.option("startup-fencing"))
-    return Configuration(tuple(each for each in found if each.devices or each.volume_groups), startup)
+    names = reader.option("cluster-name")
+    cluster = names.pop() if len(names) == 1 else ""
+    return Configuration(tuple(each for each in found if each.devices or each.volume_groups), startup, cluster)
 
 
 def _primitives(parent: Element, around: tuple[Element, ...]) -> Iterator[tuple[Element, tuple[Element, ...]]]:

@@ -9,6 +9,7 @@ A fencing counts only if it certainly ended the boot that holds the leases:
 - It took the node's power, or reset the node. After a fencing that only cuts the node off its storage or its network,
   the node runs on. Its leases stay, and the log says what to type.
 - Its target is the name that the boot has recorded (``model/manager_names.py``), and that name fits no other node.
+  The boot has not recorded another cluster.
 
 A freshly started manager learns its history of fencings late. So a boot that is first seen then is compared with the
 history as it is ``SETTLE_S`` later. A boot that was compared with the whole history before stays so: whatever makes the
@@ -182,10 +183,10 @@ class ManagerFencings:
                     boot.since_s, boot.fencings = time.monotonic(), len(old)
                 boot.alive_since_s, boot.doubt = None, ""
             elif not boot.over and (struck := self._struck(boot, old)):
-                ambiguity = self.names.ambiguity(name or key[0])
-                if ambiguity or all(fencing.doubt for fencing in struck):
+                mismatch = self.names.other_cluster(key, self._node) or self.names.ambiguity(name or key[0])
+                if mismatch or all(fencing.doubt for fencing in struck):
                     boot.since_s, boot.fencings = time.monotonic(), len(old)
-                    self._doubtful(holder, boot, struck[-1].node, ambiguity or struck[-1].doubt)
+                    self._doubtful(holder, boot, struck[-1].node, mismatch or struck[-1].doubt)
                 else:
                     ended.append((holder, boot))
         # last, because the store may fail: later, nobody could tell any more which of the others may run on
