@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 SCHEMA: Final = 1
 _LOOK: Final = "systemctl status enforcerd; journalctl -u enforcerd -n 50"
+#: The least limits of verbs that read all disks first. A failover must not fail because a busy node is slow at that.
+_SLOW_S: Final = {"hold-layers": 60.0}
 _MOST = 64 * 1024 * 1024
 
 
@@ -44,7 +46,7 @@ class Client:
 
     def ask(self, verb: str, fields: Mapping[str, object] | None = None) -> Mapping[str, object]:
         """The ``data`` of the reply. Raises NotRunning, PermissionRefused or Refused."""
-        for reply in self._talk(verb, fields or {}, self._timeout):
+        for reply in self._talk(verb, fields or {}, max(self._timeout, _SLOW_S.get(verb, 0.0))):
             return mapping(_accepted(reply), "data")
         raise NotRunning("enforcerd closed the connection without an answer", hint=_LOOK)
 
@@ -82,7 +84,7 @@ class Client:
             ) from error
         except TimeoutError as error:
             raise NotRunning(
-                f"enforcerd did not answer within {self._timeout:g} s",
+                f"enforcerd did not answer within {timeout or self._timeout:g} s",
                 hint=_LOOK,
             ) from error
         except ConnectionError as error:

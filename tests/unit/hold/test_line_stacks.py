@@ -3,11 +3,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import time
 
+import lab_control
 import pytest
 from lab_hold import ARRAY, THIN
 
+from enforcer._control_client import Client
 from enforcer._hold import line_stacks
 from enforcer._hold.line_stacks import LineStacks
 from enforcer._next_boot.layers import CRYPT, MD, VOLUME, Layer
@@ -112,3 +116,14 @@ def test_the_entries_are_bounded_and_no_version_takes_them_for_disks():
     entries = published({f"/dev/disk/by-uuid/{number}": (BOOKS, VOLUME_ON_IT) for number in range(1000)})
     assert 4096 < sum(map(len, entries)) <= 8192
     assert not disk_facts.read(entries).luns and not disk_facts.read(entries).disks
+
+
+def test_a_start_waits_longer_for_its_layers_than_for_other_answers(tmp_path):
+    class Slow(dict):
+        def get(self, _verb):
+            time.sleep(0.2)
+            return {"layers": []}
+
+    with contextlib.closing(lab_control.Daemon(tmp_path / "socket")) as daemon:
+        daemon.replies, client = Slow(), Client(daemon.path, timeout=0.01)
+        assert client.ask("hold-layers") == {"layers": []}
