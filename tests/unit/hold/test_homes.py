@@ -288,7 +288,7 @@ def test_pacemaker_is_asked_at_boot_because_its_resource_may_be_newer_than_the_n
 
 def test_an_array_whose_resource_is_stopped_is_known_by_its_path(site, monkeypatch):
     def view(*arguments):
-        arguments[-1]([Managed("raid", (path,), agent="mdraid")])
+        arguments[-2]([Managed("raid", (path,), agent="mdraid")])
         return Pacemaker()
 
     one = site.one.up().run_stacks()

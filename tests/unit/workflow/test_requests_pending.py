@@ -56,6 +56,7 @@ class Kernel:
         )
         stage.await_path, stage.wait = None, self.find
         stage.unless_copy = lambda _, refusal: asyncio.sleep(0, refusal)
+        stage.has_lost_name = lambda _: False
         nothing = Preparation(policy, stage, self.find, stage)
         stages = Judge(stage, stage, stage, stage, stage, VolumeStages(), new_disks=stage, compared_disks=stage)
         judge = AnswerInTime(stages, nothing, policy, devices, "etcd")
