@@ -27,6 +27,7 @@ from enforcer.cluster.rebuilding import HasRebuilder, Report
 from enforcer.cluster.retiring import Retires
 from enforcer.cluster.rosters import HasRosters
 from enforcer.cluster.store import (
+    CanBeFull,
     FindsUses,
     HasPaths,
     HearsOfUses,
@@ -249,6 +250,13 @@ async def a_search_finds_the_uses_of_other_nodes(c: Cluster, _place: Path) -> No
     assert not await two.store.has_unleased_uses(["b"]) and not await one.store.has_unleased_uses(["a"])
 
 
+async def a_store_with_room_is_not_full(c: Cluster, _place: Path) -> None:
+    """test_etcd_full.py has a store that is."""
+    node = await c.boot("node-1")
+    await node.must_take("a")
+    assert await node.store.check_room() is None
+
+
 #: The protocol by which the code asks -> the first words of its row in the manual, and its trial.
 ABILITIES = {
     KeepsCleanReleases: ("Keeps the record for the veto", a_record_reaches_the_next_holder_and_no_later_one),
@@ -261,6 +269,7 @@ ABILITIES = {
     Attended: ("Lets a node that was disconnected evict", a_node_has_watched_after_a_ttl),
     TellsStarts: ("Shows a new boot", a_node_with_a_session_is_not_starting),
     HasPaths: ("Reports a session", a_disk_without_multipath_is_no_single_path),
+    CanBeFull: ("Says that it is full", a_store_with_room_is_not_full),
     TellsAtOnce: ("Answers several questions", a_look_keeps_its_moment),
     TellsUses: ("Includes uses", a_look_has_the_uses),
     TellsNearby: ("Tells a quiet node", a_near_look_leaves_out_other_disks),

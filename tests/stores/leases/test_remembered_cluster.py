@@ -7,6 +7,7 @@ import json
 import re
 import signal
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 from lab_day import fits
@@ -140,7 +141,8 @@ def test_with_a_damaged_memory_nothing_is_renewed_or_granted(boot: Callable[...,
 def test_a_cluster_that_has_never_answered_is_not_remembered(boot: Callable[..., Node]) -> None:
     node = joined(boot("node-1", cut="0s"))
     stop(node)
-    for file in (*node.where.glob("state/*"), node.where / "run" / membership.FILE, node.where / "run/session.json"):
+    state = filter(Path.is_file, node.where.glob("state/*"))
+    for file in (*state, node.where / "run" / membership.FILE, node.where / "run/session.json"):
         file.unlink()
     node.hurt("link", signal.SIGKILL)
     start(node, reaches=False)
