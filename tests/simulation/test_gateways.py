@@ -185,7 +185,7 @@ def test_a_holder_that_notices_the_loss_of_its_key_is_not_suspected():
             sleep(3)
             _forget(site)
         sleep(NOTICED_S)
-        assert findings(two) == {}
+        assert list(findings(two)) == ["cannot-take-over"]  # its lease promises nothing any more
 
     check(story, takeover="reserve")
 
@@ -212,6 +212,7 @@ def test_a_standby_reads_the_keys_once_for_each_new_writer():
         before = reads()
         hold(site, "open")
         sleep(NOTICED_S)
-        assert reads() - before == 2  # READ KEYS and READ RESERVATION
+        # READ KEYS and READ RESERVATION. The check of its takeover sends both too, and REPORT CAPABILITIES.
+        assert reads() - before == 2 + 3
 
     check(story, takeover="reserve")

@@ -98,8 +98,9 @@ class Takeovers:
             return None
         again = f"then, when it suits you, unmount it there, and run: {_RESTART}"
         if self._is_named(lease):
-            why = f"reservation in [lost] on {node} names it, but {holder} has not reserved it"
-            return Cause.RESERVATION, why, f"add it to reservation in [lost] on {holder}; {again}"
+            why = f"{node} counts on a reservation, but the lease of {holder} has none"
+            remedy = f"see enforcer status on {holder}, or add it to reservation in [lost] on {holder}; {again}"
+            return Cause.RESERVATION, why, remedy
         if lost.cut_s or lost.watchdog:
             why = f"{node} counts on self-fencing, but the lease of {holder} promises none"
             remedy = f"correct cut, watchdog or hypervisor_pauses in [lost] on {holder}; {again}"
