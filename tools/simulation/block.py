@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -156,7 +157,8 @@ class BlockLayer:
             self.machine.write(directory / "device/vendor", "LIO-ORG \n")
         if labels.MD_AT in lun.labels:
             record = f"E:ID_FS_TYPE=linux_raid_member\nE:ID_FS_UUID_ENC={UUID(bytes=MIRROR_UUID)}\n"
-            self.machine.write(f"run/udev/data/b{disk.dev}", record)
+            with contextlib.suppress(OSError):  # on a full /run, udev goes on without its record
+                self.machine.write(f"run/udev/data/b{disk.dev}", record)
         return self.add(disk)
 
     def add_virtio(self, lun: Lun, login: str, slot: int = 1, **attributes: str) -> Device:
