@@ -34,7 +34,6 @@ What all disks call themselves is, but only to find two of one name.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -66,7 +65,6 @@ _WHOLE = (Kind.DISK, Kind.MULTIPATH, Kind.REMOTE, Kind.UNKNOWN)
 MAX_DEPTH = 16
 
 _POOL_LAYERS = ("tpool", "vpool")
-_RAID_LEG = re.compile(r"_rimage_\d+$")  # LVM reserves this name: lvmraid(7)
 
 Generation = tuple[str, str] | None
 
@@ -290,7 +288,8 @@ class Identities:
 
 def _goes_on(layer: Layer, legs: list[Resolved]) -> bool:
     """Tell whether a device is an md array or a RAID volume, and has a leg with all its disks."""
-    raid = layer.kind is Kind.LV and any(leg.layer and _RAID_LEG.search(leg.layer.dm_name) for leg in legs)
+    volumes = (names.lvm_names(leg.layer.dm_name) for leg in legs if leg.layer)
+    raid = layer.kind is Kind.LV and any(each and names.is_leg(each[1]) for each in volumes)
     array = layer.kind is Kind.USE and layer.name.startswith("md")
     return (raid or array) and not all(leg.missing for leg in legs)
 

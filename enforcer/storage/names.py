@@ -22,6 +22,8 @@ NODE_PREFIX = "node-"
 
 _ALPHABET = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._:-")
 _LVM_UUID = re.compile(r"LVM-(?P<vg>.{32})(?P<lv>.{32})(?:-(?P<layer>.+))?", re.DOTALL)
+# LVM reserves these names (lvm(8), "valid names"). lvconvert puts the old legs below a "tmp" one while it adds a leg.
+_LEG = re.compile(r"(?!pvmove).*_(rimage|mimage|mimagetmp)_\d+")
 _PART_UUID = re.compile(r"part(?P<number>[0-9]{1,4})-(?P<rest>.+)", re.DOTALL)
 
 
@@ -102,6 +104,11 @@ def lvm_names(name: str) -> tuple[str, str, str] | None:
     if len(parts) < 2 or not parts[0] or not parts[1]:
         return None
     return parts[0], parts[1], "-".join(parts[2:])
+
+
+def is_leg(volume: str) -> bool:
+    """Tell whether this is the name of a leg of LVM's RAID or of its old type mirror. Those of pvmove do not count."""
+    return _LEG.fullmatch(volume) is not None
 
 
 def of_map(name: str, uuid: str) -> list[str]:

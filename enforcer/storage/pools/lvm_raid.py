@@ -1,28 +1,38 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The pools of LVM's RAID volumes."""
+"""The pools of LVM's RAID volumes. A volume of LVM's old type mirror counts as RAID."""
 
 from __future__ import annotations
-
-import re
 
 from enforcer.model.pools import Pool, PoolKind
 from enforcer.model.resource import Device
 from enforcer.model.volumes import lies_on_volumes
 from enforcer.storage import names
-
-_LEG = re.compile(r"lv:.*_rimage_\d+")  # LVM lets no other volume have such a name, see lvm(8)
+from enforcer.storage.dmtable import DmTable
 
 
 def is_raid_leg(device: Device) -> bool:
-    return any(map(_LEG.fullmatch, device.aliases))
+    return any(names.is_leg(alias.partition("/")[2]) for alias in device.aliases if alias.startswith("lv:"))
+
+
+def is_raid(table: DmTable) -> bool:
+    """Tell whether a table can run without a leg. The mirror of pvmove cannot: only its first leg has all the data."""
+    kinds = {target.type for target in table.targets}
+    _, volume, _ = names.lvm_names(table.name) or ("", "", "")
+    return "raid" in kinds or ("mirror" in kinds and not volume.startswith("pvmove"))
 
 
 def raid_pool(dm_name: str, dm_uuid: str, below: Device) -> Pool | None:
-    """Name the pool of a RAID map, if it is LVM's. A copy of the group has the same volume, in a new group."""
+    """Name the pool of a RAID map, if it is LVM's."""
     volume = names.lvm_uuid(dm_uuid)
-    if volume is None:
-        return None
+    if volume is None or lies_on_volumes(below):
+        return volume_pool(dm_name, dm_uuid)
+    # The group is leased whole, and its disks would collect a pool for each volume.
+    group, _, _ = names.lvm_names(dm_name) or ("", "", "")
+    return Pool(PoolKind.LVM, volume.vg.ljust(48, "0"), group)
+
+
+def volume_pool(dm_name: str, dm_uuid: str) -> Pool | None:
+    """Name the pool of a volume that has leases of its own. A copy of the group has the same volume, in a new group."""
+    volume = names.lvm_uuid(dm_uuid)
     group, name, _ = names.lvm_names(dm_name) or ("", "", "")
-    if not lies_on_volumes(below):  # the group is leased whole, and its disks would collect a pool for each volume
-        return Pool(PoolKind.LVM, volume.vg.ljust(48, "0"), group)
-    return Pool(PoolKind.LVM, volume.vg[:16] + volume.lv, f"{group}/{name}")
+    return volume and Pool(PoolKind.LVM, volume.vg[:16] + volume.lv, f"{group}/{name}")

@@ -25,6 +25,7 @@ from enforcer.storage.companions import Companions, companions
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.dmtable import DmTable
 from enforcer.storage.hardware import LOCAL
+from enforcer.storage.pools.lvm_raid import is_raid
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.local_disks import LocalDisks
 from enforcer.workflow.disks.path_watch import PathWatch
@@ -191,7 +192,7 @@ class Resolver:
                 request_clock.step(("the identity of {}", dev))
                 await self._devices.find([dev])
                 known = self._devices.known.get(dev)
-            if known and known.device.lacks_disk and kinds == {"raid"} and mapped and dev in mapped.below:
+            if known and known.device.lacks_disk and is_raid(named or table) and mapped and dev in mapped.below:
                 continue  # LVM reloads a mirror with its lost leg to repair it. That leg is open, and keeps its leases
             if known is None or (known.device.problem and not known.device.resources):
                 which = dev or from_bytes(path)

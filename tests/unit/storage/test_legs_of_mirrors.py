@@ -54,6 +54,15 @@ def test_a_raid_volume_goes_on_until_it_has_lost_every_leg(san):
     assert "went away" in san.ids().resolve(volume).problem
 
 
+@pytest.mark.parametrize(("name", "goes_on"), [("books", True), ("pvmove0", False)])
+def test_a_volume_of_the_old_type_mirror_goes_on_too_but_not_that_of_pvmove(san, name, goes_on):
+    for number, disk in enumerate(("sdc1", "sdd1")):
+        san.dm(number, f"vg-{name}_mimage_{number}", lv_uuid(str(number)), disk)
+    volume = san.dm(2, f"vg-{name}", lv_uuid("b"), "dm-0", "dm-1")
+    lose(san, "sdd")
+    assert (seen(san, volume) == resolved_to(C)) == goes_on
+
+
 def test_an_array_goes_on_without_a_lower_array_that_has_lost_all_disks(san):
     md(san, "sda", "sdd", minor=1)
     array = md(san, "sdc", "md1")

@@ -302,15 +302,17 @@ async def test_readers_of_a_btrfs_stay_readers(s):
     assert await s.settles() == {B, C} and s.store.records[B, ME.node].mode is Mode.PR
 
 
+@pytest.mark.parametrize("name", ["data_rimage_0", "data_mimage_1", "data_mimagetmp_2", "pvmove0_mimage_0"])
 @story
-async def test_a_raid_volume_from_before_the_daemon_gets_the_lease_of_the_whole(s):
-    leg = s.node.add(replace(disk(DevNum(253, 1), "dm-1", B, size_bytes=512), aliases=("wwn-b", "lv:vg/data_rimage_0")))
+async def test_a_raid_volume_from_before_the_daemon_gets_the_lease_of_the_whole_unless_it_is_a_move(s, name):
+    leg = s.node.add(replace(disk(DevNum(253, 1), "dm-1", B, size_bytes=512), aliases=("wwn-b", f"lv:vg/{name}")))
     (raid := s.node.sysfs / f"sys/dev/block/{leg.dev}/holders/dm-4/dm").mkdir(parents=True)
     (raid / "name").write_text("vg-data\n")
     (raid / "uuid").write_text(f"LVM-{'g' * 32}{'v' * 32}\n")
     await s.node.hold(leg)
     s.node.count(leg.dev, 1)
-    assert await s.settles() == {B, Pool(PoolKind.LVM, "g" * 32 + "0" * 16).resource}
+    whole = Pool(PoolKind.LVM, "g" * 32 + "0" * 16).resource
+    assert await s.settles() == ({B} if name.startswith("pvmove") else {B, whole})
 
 
 @story

@@ -257,19 +257,44 @@ def test_btrfs_is_not_split_between_nodes_that_see_one_member_each(cluster, spoi
         s.works(s.two, "mount -t btrfs -o degraded $B $M; umount $M")
 
 
-def test_lvm_raid_is_not_split_between_nodes_that_see_one_member_each(cluster, spoils):
-    config = "--config 'devices/use_devicesfile=0 activation{udev_sync=0 udev_rules=0 monitoring=0} backup/backup=0'"
+_LVM = "--config 'devices/use_devicesfile=0 activation{udev_sync=0 udev_rules=0 monitoring=0} backup/backup=0'"
+_START_HALF = f"vgchange {_LVM} -ay --activationmode partial life"
+_STOP_GROUP = f"vgchange {_LVM} -an life"
+
+
+def _create_mirror(s, kind):
+    s.on_both(lambda node: node.run("modprobe -a dm_raid raid1 dm_mirror", check=True))
+    s.works(s.one, f"vgcreate {_LVM} life $A $B; lvcreate {_LVM} -yZn --type {kind} -m1 --nosync -L8M -n books life")
+
+
+@pytest.mark.parametrize("kind", ["raid1", "mirror", "mirror --mirrorlog core"])
+def test_lvm_raid_is_not_split_between_nodes_that_see_one_member_each(cluster, spoils, kind):
     with scene(cluster, 2, 32) as s:
-        s.on_both(lambda node: node.run("modprobe -a dm_raid raid1", check=True))
-        s.works(s.one, f"vgcreate {config} life $A $B; lvcreate {config} -yZn -m1 --nosync -L8M -n books life")
-        s.works(s.one, f"vgchange {config} -an life")
+        _create_mirror(s, kind)
+        s.works(s.one, _STOP_GROUP)
         s.wait_holders()
         _one_member_each(s)
-        s.works(s.one, f"vgchange {config} -ay life")
-        assert "(LVM RAID life/books)" in " ".join(s.refused(s.two, f"vgchange {config} -ay life"))
-        s.works(s.one, f"vgchange {config} -an life")
+        s.works(s.one, _START_HALF)
+        assert "(LVM RAID life/books)" in " ".join(s.refused(s.two, _START_HALF))
+        s.works(s.one, _STOP_GROUP)
         s.wait_holders()
-        s.works(s.two, f"vgchange {config} -ay life; vgchange {config} -an life")
+        s.works(s.two, f"{_START_HALF}; {_STOP_GROUP}")
+
+
+def test_an_old_mirror_that_is_repaired_in_use_keeps_other_nodes_from_its_lost_half(cluster, spoils):
+    """dmeventd runs this repair, which leaves a linear volume if the group has no room for a new leg."""
+    with scene(cluster, 2, 32) as s:
+        s.preamble = "export DM_DISABLE_UDEV=1"
+        _create_mirror(s, "mirror --mirrorlog core")
+        s.works(s.one, "dmsetup mknodes; mkfs.ext4 -qF /dev/mapper/life-books; mount /dev/mapper/life-books $M")
+        _one_member_each(s)
+        s.works(s.one, f"touch $M/new; sync $M; lvconvert {_LVM} --repair --use-policies life/books")
+        assert " linear " in s.works(s.one, "dmsetup table life-books")
+        pace.until(30, lambda: len(cluster.leases(s.one)) == 2, lambda: cluster.leases(s.one))  # the legs' have gone
+        assert "(LVM RAID life/books)" in " ".join(s.refused(s.two, _START_HALF))
+        s.works(s.one, "touch $M/newer; umount $M")
+        s.wait_holders()
+        s.works(s.one, f"mount /dev/mapper/life-books $M; umount $M; {_STOP_GROUP}")
 
 
 def _one_member_each(s):
