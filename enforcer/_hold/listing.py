@@ -50,7 +50,7 @@ class Listing:
         return _HEAD + "".join(f"{name}={shlex.quote(by.join(getattr(self, name)))}\n" for name, by in apart.items())
 
     def verdict(self, place: Place) -> Verdict:
-        """Judge as the script does."""
+        """Judge as the script does, except that it also holds an unknown stack on a disk without a key."""
         is_unseen = self.unseen and place.disk and place.uuid not in self.private
         return self.by_rule(place) or (Verdict.HOLD if is_unseen else Verdict.FREE)
 

@@ -113,7 +113,8 @@ class Plan:
         forgotten = absent if len(absent) > _MOST_ABSENT else set()
         disks = {key: disk for key, disk in sorted(disks.items()) if disk.entries.rules and key not in forgotten}
         self.memory = Memory(disks, dict(sorted(own.items())))
-        self.listing = joined([system, *(disk.entries for disk in disks.values()), *of_stacks, self._masks])
+        of_disks = (disk.entries for disk in disks.values())
+        self.listing = joined([system, *of_disks, *of_stacks, self._private_without_key(), self._masks])
 
     def is_free(self, dev: DevNum) -> bool | None:
         """Tell whether udev starts what lies on a device. Returns None until the daemon can judge its disks."""
@@ -121,7 +122,7 @@ class Plan:
         if dev not in survey.devices:
             return None
         places = [survey.place(each) for each in (dev, *survey.devices[dev].device.below)]
-        if any(_whole(place.disk) in self.unproven for place in places):
+        if survey.devices[dev].facts.uncompared or any(_whole(place.disk) in self.unproven for place in places):
             return None
         return all(self.listing.verdict(place) is FREE for place in places)
 
@@ -147,6 +148,15 @@ class Plan:
                 records = (udev.record(survey.root, dev) for dev in on_lun.get(disk.lun, ()))
                 uuids = {pattern(each.properties.get("ID_FS_UUID_ENC", "")) for each in records} - {""}
                 disks[key] = _with(disk, Listing(private=tuple(sorted(uuids))), ())
+
+    def _private_without_key(self) -> Listing:
+        """List the members of stacks on the local disks that the script cannot name. It holds all others on those."""
+        survey = self._survey
+        keyless = {dev for dev, key in survey.keys.items() if not key} if self._masks.unseen else set()
+        above = (x for x, _ in survey.devices.values() if not keyless.isdisjoint((x.dev, *x.below)))
+        free = (x.dev for x in above if self._verdict(x) is FREE and udev.is_member(survey.root, x.dev))
+        uuids = {pattern(udev.record(survey.root, dev).properties.get("ID_FS_UUID_ENC", "")) for dev in free}
+        return Listing(private=tuple(sorted(uuids - {""})))
 
     def _masked(self, key: str) -> Verdict | None:
         """Return the verdict that a disk gets without an entry of its own, or None if it would count as unseen."""

@@ -205,6 +205,20 @@ def standby_with_pool(site):
     return two, lun, there
 
 
+def test_the_hold_calls_a_stack_local_only_until_its_disk_is_shared(hold):
+    def story(site):
+        (one, two), lun = site.nodes, Pool()
+        boot_with_udev(two, {})
+        record = f"E:ID_FS_TYPE=LVM2_member\nE:ID_FS_UUID_ENC={dashed(lvm_id('pv'))}\n"
+        two.boot.kernel.machine.write("run/udev/data/b254:16", record)
+        for node, private in ((two, (dashed(lvm_id("pv")),)), (one, ())):
+            attach(node, lun)
+            sleep(2 * SETTLE_S)
+            assert listing.parse((two.boot.host.root / LIST).read_text()).private == private
+
+    check(story)
+
+
 @pytest.mark.parametrize("later_s", [0, 3, 6])
 @pytest.mark.parametrize("serial", ["", "data"])
 def test_the_pool_on_a_private_disk_is_held_before_another_node_gets_it(hold, serial, later_s):

@@ -6,7 +6,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from lab_hold import ARRAY, SAN, THIN, rule, wwn
+from lab_hold import ARRAY, SAN, SECTORS, THIN, rule, wwn
 
 from enforcer._hold import switch
 from enforcer._hold.listing import LIST, SCRIPT, dashed
@@ -308,3 +308,12 @@ def test_only_an_enforced_volume_waits_for_the_gate(node):
     node.has({"etc/fstab": "/dev/vg/plain /srv ext4 nofail\n"})
     assert layers.stored(node.hold().root)["waiting"] == ["/dev/vg/plain"]
     assert layers.stored(node.policy(rule("off", "lv:vg/plain"), SAN).hold().root)["waiting"] == []
+
+
+def test_a_new_array_on_a_disk_without_an_identity_is_held_until_the_daemon_finds_it_local(node):
+    node.hold().stop()
+    node.plain("vda", "254:0", size=str(SECTORS), uevent="")
+    node.mirror("vda")
+    assert node.verdicts("vda") == "hold"
+    node.start().findings()
+    assert (node.dirs["vda"] / "uevent").read_text() == "add" and node.verdicts("vda") == "free"

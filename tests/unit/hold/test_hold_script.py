@@ -200,8 +200,26 @@ def test_both_hold_a_disk_that_no_rule_fits_unless_its_content_is_known_to_be_lo
         assert found["HOLD"] == entries.verdict(Place(f"{NAA}/0/fc", str(ARRAY))) == verdict
         assert ("NEW" in found) == (verdict == "hold")
     assert listed(host, Listing(ALL.rules, unseen=("yes",), private=(str(ARRAY),))).verdicts("sda") == "hold"
+
+
+@pytest.mark.parametrize("layer", ["disk", "partition"])
+def test_on_a_disk_without_an_identity_only_an_unknown_stack_is_held(host, layer):
     host.plain("vda", "254:0")
-    assert host.verdicts("vda") == "free"  # the daemon could never name it
+    member = "vda" if layer == "disk" else host.partition("vda", 1)
+    unseen = Listing(unseen=("yes",))
+    assert listed(host, unseen).verdicts("vda", member) == "free free"
+    host.label(member, b"", "ext4", "1234")
+    assert host.verdicts(member) == "free"
+    host.mirror(member)
+    assert host.event(member).items() >= {"HOLD": "hold", "NEW": "1"}.items()
+    for entries in (Listing(unseen=("yes",), private=(str(ARRAY),)), Listing()):
+        assert listed(host, entries).verdicts(member) == "free"
+
+
+def test_a_stack_on_a_loop_file_is_not_held(host):
+    host.virtual("loop0", "7:0")
+    host.mirror("loop0")
+    assert listed(host, Listing(unseen=("yes",))).verdicts("loop0") == "free"
 
 
 def test_systemd_starts_the_script_through_a_shell(host):
