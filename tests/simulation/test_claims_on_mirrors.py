@@ -2,6 +2,7 @@
 """A disk is not private if it is a half of a mirror whose other half is shared."""
 
 import pytest
+from lab_contents import SETTLE_S, attach
 from lab_site import TTL_S, ask, away, check, end, hold, restart, works
 
 from enforcer.daemon.claims import claimant
@@ -9,7 +10,7 @@ from tools.simulation.play import READY_S
 from tools.simulation.scheduler import sleep
 from tools.simulation.site import Site
 from tools.simulation.steps import Step
-from tools.simulation.storage import Lun
+from tools.simulation.storage import Lun, TemplateLun
 from tools.simulation.uses import Use
 
 
@@ -88,5 +89,41 @@ def test_a_half_is_private_again_once_the_node_of_the_other_half_is_retired(monk
         sleep(4 * READY_S)
         with away(one):
             assert Use(site, Step("open"), disk).worked() is is_retired
+
+    check(story, ruled=False)
+
+
+def add_nameless_member(node, lun, slot):
+    disk = attach(node, lun, slot)
+    node.boot.kernel.machine.write(f"run/udev/data/b{disk.dev}", "E:ID_FS_TYPE=btrfs\nE:ID_FS_UUID_ENC=1234\n")
+    return disk
+
+
+def needs_store(site, disk):
+    assert Use(site, Step("open"), disk).worked()
+    sleep(READY_S)
+    with away(site.nodes[0]):
+        worked = Use(site, Step("open"), disk).worked()
+    sleep(2 * READY_S)
+    return not worked
+
+
+@pytest.mark.parametrize("other_half", ["private", "shared", "shared without an identity"])
+def test_a_half_without_an_identity_is_leased_until_the_node_of_the_other_half_is_retired(other_half):
+    def story(site):
+        (one, two), other = site.nodes, TemplateLun(8, uuid=b"other")
+        disk = add_nameless_member(one, TemplateLun(7, uuid=b"own"), 1)
+        add, details = (add_nameless_member, [2]) if "identity" in other_half else (add_member, ["btrfs", "1234"])
+        halves = [add(node, other, *details) for node in ((one,) if other_half == "private" else site.nodes)]
+        sleep(2 * SETTLE_S)
+        one.boot.kernel.block.remove(halves[0])
+        restart(site)
+        sleep(SETTLE_S)
+        assert needs_store(site, disk) == (other_half != "private")
+        two.power_off()
+        sleep(2 * TTL_S)
+        ask(one, "node-retire", node=two.name)
+        sleep(2 * SETTLE_S)
+        assert not needs_store(site, disk)
 
     check(story, ruled=False)

@@ -35,6 +35,9 @@ class Found(Protocol):
     @property
     def managed(self) -> frozenset[str]: ...
 
+    @property
+    def pools(self) -> frozenset[frozenset[str]]: ...
+
 
 class Signs(Protocol):
     """See ``daemon/claims/signs.py``."""
@@ -50,7 +53,10 @@ class Signs(Protocol):
 
 
 class Lifetimes:
-    """``fences()`` lists the fenced boots. ``has_pods``: any disk that the boot does not use may be a pod's."""
+    """``fences()`` lists the fenced boots, and ``sharers(lun)`` the other nodes that have an enforced LUN.
+
+    ``has_pods``: any disk that the boot does not use may be a pod's.
+    """
 
     def __init__(
         self,
@@ -58,11 +64,12 @@ class Lifetimes:
         tracked: TrackedDisks,
         signs: Signs,
         fences: Callable[[], Awaitable[Collection[Boot]]],
+        sharers: Callable[[str], Set[str]],
         *,
         has_pods: bool,
     ) -> None:
         self._boot_id, self._tracked, self._signs, self._fences = boot_id, tracked, signs, fences
-        self._has_pods = has_pods
+        self._sharers, self._has_pods = sharers, has_pods
         self._of_boot = set[str]()  # the ids of the records whose claims are to end with the boot
         self.fence_remedies: Mapping[str, str] = {}  # by silent node, if a fencing ends its claims of the boot
 
@@ -81,6 +88,14 @@ class Lifetimes:
                 disk.record = replace(record, boot=self._boot_id)
                 self._of_boot.add(record.id)
         tracked.end_claims([each for each in tracked.absent() if not self._stays(each, peers)])
+        self._name_halves()
+
+    def _name_halves(self) -> None:
+        """Give a content name to each disk that forms a pool with a shared one."""
+        for pool in self._signs.found.pools:
+            for each in filter(None, map(self._tracked.all.get, pool)):
+                if each.told and is_node_only(each.own.lun):
+                    each.told.share_pool({node for lun in pool for node in self._sharers(lun)})
 
     def is_of_boot(self, record: Record, in_file: Collection[Record]) -> bool:
         """Tell whether to publish its claim as one that a fencing ends. ``in_file``: all that the file may have."""

@@ -129,6 +129,13 @@ class OwnDisks:
         slot = path if path.startswith("virtual/") else path.removesuffix(disk.name)  # a boot may name it otherwise
         return f"{slot} {disk.size_bytes}", generation
 
+    def sharers(self, lun: str) -> frozenset[str]:
+        """Name the other nodes that have a LUN which is enforced here."""
+        devices = self._devices
+        guardings = (devices.known[each.dev].guarding for each in devices.on_lun(lun))
+        is_enforced = any(each.guarded and not each.audit for each in guardings)
+        return devices.seen().get(lun, frozenset()) if is_enforced else frozenset()
+
     def is_used(self, disk: OwnDisk) -> bool:
         """Tell whether something may write to it. An idle volume does not, but a thin pool or a mirror does."""
         known = filter(None, map(self._devices.known.get, disk.devices))

@@ -33,7 +33,7 @@ async def recall(base: Base, tables: Tables, devices: Devices, signs: Signs) -> 
     tracked = TrackedDisks(base.me.node, own, kept, all_private=after_0_6)
     nearby = isinstance(base.store, TellsNearby)
     has_pods = base.settings.store.kind is StoreKind.KUBERNETES
-    lifetimes = Lifetimes(boot_id, tracked, signs, base.store.fences, has_pods=has_pods)
+    lifetimes = Lifetimes(boot_id, tracked, signs, base.store.fences, own.sharers, has_pods=has_pods)
     comparer = Comparer(base.me.node, devices, own, tracked, file, base.store_state, lifetimes=lifetimes, nearby=nearby)
     await comparer.refresh()
     return comparer

@@ -139,6 +139,13 @@ class ComparedDisk:
         elif published.claimed and published.uuids == record.uuids and not self.in_the_way:
             self.record = replace(record, claimed=True)
 
+    def share_pool(self, nodes: Collection[str]) -> None:
+        """Take a name because these nodes have another member of its pool. Without a lease, each could run a half."""
+        record = self.record
+        if new := {*nodes} - {*record.sharers, *(x.node for x in self.peers)}:  # a comparison decides for those peers
+            name = record.name or NAME + short_hash(self._shown.run)
+            self.record = replace(record, name=name, sharers=tuple(sorted({*record.sharers, *new})))
+
     def doubt(self) -> None:
         """Compare again with the disks that have the same name."""
         self._forget(filter(self._has_name, self._same()))
