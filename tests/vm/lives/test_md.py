@@ -284,17 +284,17 @@ def test_lvm_raid_is_not_split_between_nodes_that_see_one_member_each(cluster, s
 def test_an_old_mirror_that_is_repaired_in_use_keeps_other_nodes_from_its_lost_half(cluster, spoils):
     """dmeventd runs this repair, which leaves a linear volume if the group has no room for a new leg."""
     with scene(cluster, 2, 32) as s:
-        s.preamble = "export DM_DISABLE_UDEV=1"
+        s.preamble = "export DM_DISABLE_UDEV=1 LV=/dev/mapper/life-books"
         _create_mirror(s, "mirror --mirrorlog core")
-        s.works(s.one, "dmsetup mknodes; mkfs.ext4 -qF /dev/mapper/life-books; mount /dev/mapper/life-books $M")
+        s.works(s.one, "dmsetup mknodes; mkfs.ext4 -qF -E lazy_itable_init=0 $LV; mount $LV $M; sync $M")
         _one_member_each(s)
-        s.works(s.one, f"touch $M/new; sync $M; lvconvert {_LVM} --repair --use-policies life/books")
+        s.works(s.one, f"lvconvert {_LVM} --repair --use-policies life/books; touch $M/new; sync $M")
         assert " linear " in s.works(s.one, "dmsetup table life-books")
         pace.until(30, lambda: len(cluster.leases(s.one)) == 2, lambda: cluster.leases(s.one))  # the legs' have gone
         assert "(LVM RAID life/books)" in " ".join(s.refused(s.two, _START_HALF))
         s.works(s.one, "touch $M/newer; umount $M")
         s.wait_holders()
-        s.works(s.one, f"mount /dev/mapper/life-books $M; umount $M; {_STOP_GROUP}")
+        s.works(s.one, f"mount $LV $M; umount $M; {_STOP_GROUP}")
 
 
 def _one_member_each(s):
