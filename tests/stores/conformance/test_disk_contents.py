@@ -49,7 +49,7 @@ class Guest:
         own = OwnDisks(devices, policy, Uses(tables, disks), disks)
         tracked, nearby = TrackedDisks(here, own, (), all_private=False), isinstance(store, TellsNearby)
         file, signs = RecordFile(root / "file"), Signs(devices, disks, AsyncMock(return_value=()), tuple)
-        lifetimes = Lifetimes(node.holder.boot_id, tracked, signs, store.fences, has_pods=nearby)
+        lifetimes = Lifetimes(node.holder.boot_id, tracked, signs, store.fences, own.sharers, has_pods=nearby)
         self.comparer = Comparer(here, devices, own, tracked, file, StoreState(), lifetimes=lifetimes, nearby=nearby)
         report = Report(node.holder, policy, Coverage(devices, policy, knows_all=not nearby), dict, tuple, "")
         self._neighbours = Neighbours(
