@@ -12,9 +12,8 @@ from pathlib import Path
 from enforcer.model.pools import Pool
 from enforcer.model.resource import Device, DevNum
 from enforcer.storage import sysfs
-from enforcer.storage.dmtable import DmTable
 from enforcer.storage.pools import btrfs, md
-from enforcer.storage.pools.lvm_raid import is_raid, is_raid_leg, raid_pool, volume_pool
+from enforcer.storage.pools.lvm_raid import is_raid_leg, raid_pool
 from enforcer.storage.stack import holders
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.pool_members import PoolMember
@@ -58,17 +57,6 @@ class KernelSets:
             for name, uuid in holders(Path(sysfs.link_of(self._root, dev))):
                 if (raid := raid_pool(name, uuid, self._devices.known[dev].device)) is not None:
                     yield self._member(dev, raid)
-
-    def of_table(self, table: DmTable, below: Device) -> list[Pool]:
-        """Name the pool that a new table needs. LVM can activate RAID without a missing disk.
-
-        A mirror in use that becomes linear keeps its pool. dmeventd repairs it that way when it has lost a leg, and a
-        node that sees only that leg still reads of a mirror there.
-        """
-        if is_raid(table):
-            return list(filter(None, [raid_pool(table.name, table.uuid, below)]))
-        former = volume_pool(table.name, table.uuid)
-        return [former] if former and former.resource in self._devices.table.grips else []
 
     def unleased_halves(self, device: Device) -> frozenset[Pool]:
         """Find the mirrors in a stack that run without a leg, and without their lease. Raises Unreadable."""

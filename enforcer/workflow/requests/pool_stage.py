@@ -22,6 +22,7 @@ from enforcer.storage._commands.not_now import until_ready
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.mountdata import last, parse_options
 from enforcer.storage.pools.labels import Label
+from enforcer.storage.pools.lvm_raid import is_raid, raid_pool
 from enforcer.workflow.disks.pool_members import PoolMembers
 from enforcer.workflow.pools.readings import PoolReadings
 from enforcer.workflow.pools.watch import PoolWatch
@@ -72,8 +73,7 @@ class PoolStage:
         except OSError as error:
             why = error.strerror or str(error) or "no answer"
             return request.refuse(Source.POLICY, f"its label cannot be read, so its pool is unknown: {why}")
-        if request.found.named is not None:
-            request.pools |= self._readings.needed(device.dev, self._watch.sets.of_table(request.found.named, device))
+        request.pools |= self._readings.needed(device.dev, filter(None, [_raid_volume(request, device)]))
         request.pools |= self._readings.needed(device.dev, self._watch.sets.unleased_halves(device))
         return GO_ON
 
@@ -120,3 +120,9 @@ class PoolStage:
         if any(device.dev in members for members in self._watch.sets.btrfs().values()):
             return frozenset()  # another subvolume is no new writer, and the rounds see to the lease
         return (await until_ready(lambda: self._readings.label(device.dev, PoolKind.BTRFS))).pools
+
+
+def _raid_volume(request: Request, below: Device) -> Pool | None:
+    """LVM activates RAID without a missing disk by default."""
+    table = request.found.named
+    return raid_pool(table.name, table.uuid, below) if table and is_raid(table) else None

@@ -15,6 +15,7 @@ from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.model.resource import DevNum
 from enforcer.model.volumes import is_volume
 from enforcer.storage import dmtable, names
+from enforcer.storage.pools.lvm_raid import volume_pool
 from enforcer.workflow.disks.known import widened
 from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.request import GO_ON, Request
@@ -113,6 +114,10 @@ class VolumeTables:
         parts = self._parts
         known = parts.devices.known.get(load.coming.dev)
         request.want = parts.leases.as_held(known.device if known else load.coming)
+        # dmeventd makes a mirror linear when it has lost a leg. A node that sees only that leg still reads of a mirror.
+        named = request.found.named
+        if (pool := named and volume_pool(named.name, named.uuid)) and parts.leases.of(pool.resource):
+            request.pools = frozenset({pool})
         verdict = await self._agreement.possible(request)
         verdict = verdict or await self._agreement.reach(request, partial(is_leaving, request))
         if verdict.effect is not Effect.PERMIT:

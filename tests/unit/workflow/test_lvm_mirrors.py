@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 from lab_court import TABLE, refuses
 from lab_reserving import story
-from lab_volumes import GROUP, Shared, X, resource
+from lab_volumes import GROUP, Shared, X, Y, resource
 
 from enforcer.model.pools import Pool, PoolKind
 from enforcer.model.resource import DevNum
@@ -43,3 +43,16 @@ async def test_a_half_is_refused_while_another_node_has_the_whole(shared):
 async def test_the_mirror_of_pvmove_needs_no_pool(shared):
     assert (await load_mirror_on_x(shared, "pvmove0")).token
     assert set(shared.node.store.ours()) == {resource("x")}
+
+
+@pytest.mark.parametrize("was_mirror", [False, True])
+@story
+async def test_a_volume_in_use_that_was_a_mirror_keeps_its_pool_when_it_becomes_linear(shared, was_mirror):
+    shared.activate(Y, 200, 10)
+    if was_mirror:
+        await load_mirror_on_x(shared, "y", "y")
+    shared.node.count(Y, uses=1)  # under the leases of its legs
+    shared.written["y"] = 200, 20
+    assert (await shared.load(Y, 200, 20)).token
+    assert (resource("y") in shared.node.leases.members_of_lease(whole("y"))) == was_mirror
+    assert (whole("y") in shared.node.store.ours()) == was_mirror
