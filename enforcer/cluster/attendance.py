@@ -30,15 +30,18 @@ class Attendance:
         self._gap_ns = int(max(ttl_s, 2 * ROUND_S) * SECOND_NS)
         self._now_ns = now_ns
         self._since_ns: int | None = None
-        self._read_ns = 0
+        self._asked_ns = self._read_ns = 0  # of the last read: its request and its answer
         self._session = 0
 
-    def read(self, session: int = 0) -> None:
-        """Note an answer. ``session`` changes with this node's own: a paused machine sees its absence only by that."""
+    def read(self, session: int = 0, *, age_ns: int) -> None:
+        """Note the answer to a request that is ``age_ns`` old.
+
+        ``session`` changes with this node's own: a paused machine sees its absence only by that.
+        """
         now_ns = self._now_ns()
         if self._since_ns is None or now_ns - self._read_ns > self._gap_ns or session != self._session:
             self._since_ns = now_ns
-        self._read_ns = now_ns
+        self._asked_ns, self._read_ns = now_ns - age_ns, now_ns
         self._session = session
 
     def missed(self) -> None:
@@ -47,5 +50,5 @@ class Attendance:
 
     @property
     def watched(self) -> bool:
-        """True if the last read came a whole ``ttl_s`` after the last break."""
-        return self._since_ns is not None and self._read_ns - self._since_ns >= self._ttl_ns
+        """True if the last read began a whole ``ttl_s`` after the last break."""
+        return self._since_ns is not None and self._asked_ns - self._since_ns >= self._ttl_ns

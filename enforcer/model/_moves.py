@@ -7,7 +7,7 @@ from shlex import quote
 
 from enforcer.model.deadlines import ROUND_S
 
-CURRENT_S = 3 * ROUND_S  # a grant goes by a round's view of the other nodes for so long
+CURRENT_S = 3 * ROUND_S  # a grant goes by a round's view of the other nodes for so long after its request
 
 
 def to_follow(node: str) -> str:

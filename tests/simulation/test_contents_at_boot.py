@@ -265,7 +265,7 @@ def test_a_fencing_ends_the_claim_on_a_disk_that_moves_unless_the_boot_mounts_it
 
         make_signs(self, devices, disks, managed, cib)
 
-    monkeypatch.setattr(PeerUses, "learn", lambda self, records: peer_uses.add(self) or learn(self, records))
+    monkeypatch.setattr(PeerUses, "learn", lambda self, *told: peer_uses.add(self) or learn(self, *told))
     monkeypatch.setattr(Signs, "__init__", with_resource)
     monkeypatch.setattr(Lifetimes, "__init__", lambda *words, has_pods: make(*words, has_pods=mover == "pod"))
 

@@ -11,11 +11,12 @@ from enforcer.cluster.etcd.api import put
 from enforcer.daemon import detached
 from enforcer.install import _leaving
 from enforcer.install._old_store import OldStore
+from enforcer.model._moves import CURRENT_S
 from enforcer.model.disk_facts import LEFT
 from enforcer.model.errors import EnforcerError
 from tools.simulation.etcd import ROOT
 from tools.simulation.loop import VirtualLoop
-from tools.simulation.scheduler import sleep, world
+from tools.simulation.scheduler import sleep, until, world
 from tools.simulation.steps import Step
 from tools.simulation.uses import Use
 
@@ -83,6 +84,27 @@ def test_a_grant_that_has_missed_the_mark_refuses_the_move():
         assert isinstance(leave(two), EnforcerError)
 
     check(story)
+
+
+def test_a_node_that_was_paused_after_a_read_does_not_miss_the_mark():
+    def story(site):
+        one, two = site.nodes
+        assert works(site, "mount")
+        sleep(3)
+        daemon, answer = one.boot.running["daemon"], site.etcd.call
+
+        def pause_and_answer(path, body, sender):
+            if sender.startswith(daemon.name) and not daemon.stopped_until_s:
+                daemon.stopped_until_s = world.now + CURRENT_S + 0.5
+                one.conditions.note("stop-daemon")
+            return answer(path, body, sender)
+
+        site.etcd.call = pause_and_answer
+        assert until(lambda: daemon.stopped_until_s, 5, every_s=0.01)
+        assert leave(two) == []
+        assert "has moved" in refusal(site, "mount")["reason"]
+
+    check(story, ttl_s=30)
 
 
 def test_the_mark_of_an_older_version_gives_only_the_finding():

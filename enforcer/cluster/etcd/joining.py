@@ -17,6 +17,7 @@ from typing import NamedTuple
 from enforcer.cluster.etcd.api import Etcd, KeyValue, put
 from enforcer.cluster.etcd.record_copy import Records
 from enforcer.cluster.etcd.records import Layout, read_value, write_value
+from enforcer.cluster.session import SessionFacts
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import UNREADABLE, Holder
@@ -69,7 +70,7 @@ class Joining:
         self._etcd, self._layout, self._me, self._ttl_s = etcd, layout, me, ttl_s
         self.joined = False
         self._asked, self._asked_ns = 0, 0  # revision and boot clock of the open question
-        self._read_ns, self._session = 0, 0  # of the last read
+        self._began_ns = self._read_ns = self._session = 0  # of the last read: its request, its answer, our session
         self._awaited: list[str] = []
         self._heard: object = None  # the look after which nothing was left to say
         self._speaking, self._waiting = False, asyncio.Lock()
@@ -88,13 +89,14 @@ class Joining:
         """True while the store answers, and the other nodes have not."""
         return not self.joined and bool(self._asked) and boot_ns() - self._read_ns < ROUND_S * 1e9
 
-    def reached(self, session: int) -> None:
-        """Note a read. ``session``: its create revision, or 0. A paused machine sees its absence only by that."""
-        now_ns = boot_ns()
-        away = now_ns - self._read_ns > max(self._ttl_s / 2, 2 * ROUND_S) * 1e9
-        if away or (session and self._session not in (0, session)):
+    def reached(self, session: SessionFacts | None, began_ns: int) -> None:
+        """Note a read that began then. A paused machine sees its absence only by its new session."""
+        now_ns, created = boot_ns(), session.create_revision if session is not None else 0
+        away = now_ns - self._began_ns > max(self._ttl_s / 2, 2 * ROUND_S) * 1e9
+        if away or (created and self._session not in (0, created)):
             self.joined, self._asked, self._heard = False, 0, None
-        self._read_ns, self._session = now_ns, session or self._session
+        self._began_ns = max(self._began_ns, began_ns)  # reads overtake each other
+        self._read_ns, self._session = now_ns, created or self._session
 
     async def wait(self, look: Callable[[], Awaitable[None]]) -> None:
         """Call ``look`` until this node has joined. One caller does it for all."""
@@ -103,8 +105,8 @@ class Joining:
                 await look()
                 await asyncio.sleep(0 if self.joined else POLL_S)
 
-    async def speak(self, now: Records, present: Mapping[str, Holder]) -> None:
-        """Ask, answer or join, as the ``join/`` records call for. Raises StoreUnavailable, EtcdRefused."""
+    async def speak(self, now: Records, present: Mapping[str, Holder], began_ns: int) -> None:
+        """Ask, answer or join, by the records of a read that began then. Raises StoreUnavailable, EtcdRefused."""
         layout, records = self._layout, now.below[self._layout.joins]
         if self._speaking or (self.joined and records is self._heard):
             return
@@ -117,7 +119,7 @@ class Joining:
         try:
             if not self.joined and not self._asked:
                 self._asked, self._asked_ns = await self._write({"joined": False}), boot_ns()
-            elif not self.joined and others.lets_join(self._asked, (boot_ns() - self._asked_ns) / 1e9, self._ttl_s):
+            elif not self.joined and others.lets_join(self._asked, (began_ns - self._asked_ns) / 1e9, self._ttl_s):
                 self.joined = True  # its record says so when the next question comes
             elif own is not None and others.has_question(own.revision):
                 await self._write({"joined": self.joined, "asked": self._asked})

@@ -227,8 +227,8 @@ class Snapshots:
         if self._last is not None and self._last[0] is records:
             before, self._absences = self._last[1], self._absences.unchanged(asked_ns)
             seen = before.now.witness
-            watched = self._watched(before.now.sessions.get(self._node))
-            if (seen.gone, seen.watched) == (self._absences.gone(boot_ns(), self._deadlines), watched):
+            watched = self._watched(before.now.sessions.get(self._node), asked_ns)
+            if (seen.gone, seen.watched) == (self._absences.gone(asked_ns, self._deadlines), watched):
                 return before
         sessions = layout.of_nodes(layout.nodes, records.below[layout.nodes])
         facts = self._fences.read(records.below[layout.fences])
@@ -309,13 +309,14 @@ class Snapshots:
         """What is known of the holders, by a read that began at ``asked_ns``."""
         live = {holder.node: holder for holder in present.values()}
         self._absences = self._absences.noted(live, [s.lease.holder for s in stored], boot_ns(), asked_ns)
-        gone = self._absences.gone(boot_ns(), self._deadlines)
-        watched = self._watched(next((pair for pair, holder in present.items() if holder.node == self._node), None))
+        gone = self._absences.gone(asked_ns, self._deadlines)
+        own_session = next((pair for pair, holder in present.items() if holder.node == self._node), None)
+        watched = self._watched(own_session, asked_ns)
         fenced = {f.boot for f in facts if not f.promised}
         return Witness(live, fenced, gone, {f.boot for f in facts if f.promised}, watched)
 
-    def _watched(self, own_session: KeyValue | None) -> bool:
-        self.attendance.read(own_session.create_revision if own_session is not None else 0)
+    def _watched(self, own_session: KeyValue | None, asked_ns: int) -> bool:
+        self.attendance.read(own_session.create_revision if own_session is not None else 0, age_ns=boot_ns() - asked_ns)
         return self.attendance.watched
 
     @contextlib.contextmanager

@@ -92,6 +92,7 @@ from enforcer.cluster.session import NO_SESSION, SessionFacts
 from enforcer.cluster.sure_tokens import SureTokens
 from enforcer.model._replace import replace
 from enforcer.model.clean_release import CleanRelease
+from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError, LeaseLost, SessionEnded, SessionMissing, StoreUnavailable
 from enforcer.model.lease import (
     UNHEARD,
@@ -214,9 +215,10 @@ class EtcdStore:
         clock = asyncio.get_running_loop().time
         end = clock() + budget_s
         for attempt in itertools.count():
-            left_s = max(0.0, end - clock())
+            left_s, began_ns = max(0.0, end - clock()), boot_ns()
             now = await self._snapshots.around(luns, self.holder.node, budget_s=left_s, to_grant=True, claims=wanted)
-            self._reached()
+            if self._joining is not None:
+                self._joining.reached(self._session(), began_ns)
             me = self._require_session(now)
             promised = exclusive_only(claims, self._guarantee(frozenset(claim.resource for claim in claims)))
             ruling = judge(claims, self.holder, now.held, preempts=self._preempts and promised is Guarantee.RESERVATION)
@@ -342,23 +344,18 @@ class EtcdStore:
 
     async def look(self) -> Overview:
         """See TellsAtOnce. One small request, as long as nothing changes."""
-        seen = await self._snapshots.overview(budget_s=wait_s(CALL_S))
+        began_ns, seen = boot_ns(), await self._snapshots.overview(budget_s=wait_s(CALL_S))
         with contextlib.suppress(EnforcerError):  # a store that takes no writes can still be read
-            await self._speak(seen)
+            await self._speak(began_ns, seen)
         return seen
 
     async def _look_and_speak(self) -> None:
-        await self._speak(await self._snapshots.overview(budget_s=wait_s(CALL_S)))
+        await self._speak(boot_ns(), await self._snapshots.overview(budget_s=wait_s(CALL_S)))
 
-    async def _speak(self, seen: Overview) -> None:
-        self._reached()
+    async def _speak(self, began_ns: int, seen: Overview) -> None:
         if self._joining is not None and seen.records is not None:
-            await self._joining.speak(seen.records, seen.now.witness.present)
-
-    def _reached(self) -> None:
-        if self._joining is not None:
-            facts = self._session()
-            self._joining.reached(facts.create_revision if facts is not None else 0)
+            self._joining.reached(self._session(), began_ns)
+            await self._joining.speak(seen.records, seen.now.witness.present, began_ns)
 
     async def leases(self, lun: str | None = None) -> tuple[HeldLease, ...]:
         if lun is None:

@@ -115,13 +115,14 @@ class KubernetesSession:
         return max(0.0, found.ttl_s - REBOOT_RENEWALS * self._deadlines.renew_s) if ours else 0.0
 
     async def _read(self) -> NodeSession:
+        asked_ns = boot_ns()
         found, mark = await self._sessions.ensure(self.holder.node), self._mark
         if found.beat < mark.beat:
             if found.unheard in ("", mark.excused):  # else a rebuild has already counted this node as unheard
                 why = f"it shows renewal {found.beat} of {self.holder.node}, after {mark.beat}"
                 await self._stops.stop(f"the lease store went back in time ({why})")
             mark = mark._replace(beat=found.beat, excused=found.unheard or mark.excused)
-        await self._note(mark)
+        await self._note(mark, asked_ns)
         self._check_unfenced(found)
         return found
 
@@ -165,7 +166,7 @@ class KubernetesSession:
         )
         if done is not None:
             self._renewed_ns = self._deadlines.renewed_ns(self._renewed_ns, sent_ns, boot_ns())
-            await self._note(self._mark._replace(beat=done.beat))
+            await self._note(self._mark._replace(beat=done.beat), sent_ns)
         return done
 
     def _is_watching(self) -> bool:
@@ -183,11 +184,11 @@ class KubernetesSession:
             mark = read_mark(self._state_dir)._replace(since_ns=0, reached_ns=0)
         return mark if mark.owner == owner else Mark(owner)
 
-    async def _note(self, mark: Mark) -> None:
-        """Remember an answer of the store. A disk that hangs must not delay the next renewal."""
+    async def _note(self, mark: Mark, asked_ns: int) -> None:
+        """Remember the answer to a request of that time. A disk that hangs must not delay the next renewal."""
         now_ns, before = boot_ns(), self._mark
         away = not mark.reached_ns or now_ns - mark.reached_ns > self._deadlines.ttl_s / 2 * 1e9
-        self._mark = mark._replace(since_ns=now_ns if away else mark.since_ns, reached_ns=now_ns)
+        self._mark = mark._replace(since_ns=now_ns if away else mark.since_ns, reached_ns=asked_ns)
         try:
             write_mark(self._run_dir, self._mark)
         except OSError as error:

@@ -230,8 +230,8 @@ class PacemakerView:
         until_s, self._until_s = self._until_s, 0.0
         clock = asyncio.get_running_loop().time
         with request_clock.running(until_s - clock()):  # that of the caller who can wait longest
-            votes = await self._corosync.votes()
             fresh_until_s = clock() + ANSWER_S
+            votes = await self._corosync.votes()
             limit_s = request_clock.wait_s(ANSWER_S)
             state, configuration = await asyncio.gather(_output(limit_s, *STATE), _output(limit_s, *CONFIGURATION))
             if clock() > fresh_until_s:  # the quorum may have gone meanwhile

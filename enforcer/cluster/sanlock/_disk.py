@@ -60,7 +60,7 @@ class Disk:
         """Read the area, and tell which hosts have stopped renewing. Only a job of :meth:`run` calls it."""
         began_ns = boot_ns()
         image = self.area.read()
-        self.attendance.read()
+        self.attendance.read(age_ns=boot_ns() - began_ns)
         return image, self._standstill.saw(image.deltas, began_ns, boot_ns())
 
     def read_if_quiet(self) -> tuple[Image, frozenset[int]] | None:

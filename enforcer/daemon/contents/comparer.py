@@ -60,7 +60,7 @@ class Comparer:
         self._leased: Leased = ()
         self._guarded: dict[str, str] = {}  # the names under which an earlier round has guarded the disks
         self._looked_s: dict[str, float] = {}  # by name: when the last look with it began
-        self._began_s = self._quick_until_s = -math.inf
+        self._quick_until_s = -math.inf
         self._noticed: dict[str, object] = {}  # ``OtherNodes.unnoticed``, when the last look at the disks began
         self._dialogue: object = None
         self._on_disk: list[Record] | None = None
@@ -100,7 +100,6 @@ class Comparer:
 
     async def choose(self, look: Telling) -> None:
         """Read what the other nodes ask for, or have answered. Raises StoreUnavailable."""
-        self._began_s = _now_s()
         await self._look()
         if self._tracked.all or self._tracked.absent():
             await self._hear(look, [each for each in await look.nodes() if each.holder.node != self._here])
@@ -150,8 +149,10 @@ class Comparer:
             *(each.while_absent(self._here) for each in (*absent, *self._tracked.unread_with_names())),
         ]
 
-    async def settle(self, look: Telling, own: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None:
-        """Decide by a look after the publication. Raises StoreUnavailable."""
+    async def settle(
+        self, look: Telling, own: Sequence[NodeRecord], others: Sequence[NodeRecord], asked_ns: int
+    ) -> None:
+        """Decide by a look after the publication, which began at ``asked_ns``. Raises StoreUnavailable."""
         self._guarded = {**self._devices.content_names}
         await self._hear(look, others)  # also without a disk, because one may come from another node
         if self._tracked.all:
@@ -161,7 +162,7 @@ class Comparer:
                 if (content := published.get(disk.content().disk)) and content.name == disk.record.name:
                     disk.settle(content, members, self._leased)
                     disk.record = self._lifetimes.settled(disk.record, content, members)
-                    self._looked_s[content.name] = self._began_s
+                    self._looked_s[content.name] = asked_ns / SECOND_NS
         self._tracked.end_absent_claims()
         await self._apply()
         self._keep_pace()

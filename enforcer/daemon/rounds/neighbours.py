@@ -22,6 +22,7 @@ from enforcer.daemon.rounds._own_uses import OwnUses
 from enforcer.daemon.rounds.former_names import FormerNames
 from enforcer.linux import atomic_file
 from enforcer.model import disk_content
+from enforcer.model.clock import boot_ns
 from enforcer.model.disk_facts import CLAIMS, HOME, STATE, USE, Published, UnleasedUse, read, uses_in
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import TAKEN_OVER, HeldLease, NodeRecord
@@ -70,7 +71,9 @@ class Compares(Protocol):
 
     def added_to(self, mine: Published) -> Published: ...
 
-    async def settle(self, look: Telling, own: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None: ...
+    async def settle(
+        self, look: Telling, own: Sequence[NodeRecord], others: Sequence[NodeRecord], asked_ns: int
+    ) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,12 +157,16 @@ class Neighbours:
         self._comparer = comparer
         self._absences = store if isinstance(store, TellsAbsences) else None
         self._sorted = _Sorted()
+        self._asked_ns = 0  # boot clock before the last look; its answer may have waited for this process
         self._told_uses = frozenset[UnleasedUse]()
         self._wrong_uses = frozenset[UnleasedUse]()  # in this node's record, at the last look
 
     async def look(self) -> Telling:
         """One look at the store, for all that a round asks it. Raises StoreUnavailable."""
-        return await look_nearby(self._store)
+        asked_ns = boot_ns()
+        now = await look_nearby(self._store)
+        self._asked_ns = asked_ns
+        return now
 
     async def publish(self, *, same_round: bool = False) -> bool:
         """Tell the others what this node sees. False if they know it. Raises StoreUnavailable, LeaseLost."""
@@ -217,10 +224,13 @@ class Neighbours:
             await self._comparer.refresh()
 
     async def learn(self, now: Telling) -> bool:
-        """What the others see and claim. True if what they see has changed. Raises StoreUnavailable."""
+        """Learn from the last look what the others see and claim. True if what they see has changed.
+
+        Raises StoreUnavailable.
+        """
         changed = await self._learn_seen(now)
         if self._comparer:  # first, or a claim would open a disk that another node has under another name
-            await self._comparer.settle(now, self._sorted.mine, self._sorted.others)
+            await self._comparer.settle(now, self._sorted.mine, self._sorted.others, self._asked_ns)
         if self._claimant:
             await self._claimant.settle(now, self._sorted.mine, self._sorted.others)
         return changed
@@ -229,7 +239,7 @@ class Neighbours:
         mine = await self._devices.publication.now()
         nodes = await now.nodes()
         if self._peer_uses is not None:
-            self._peer_uses.learn(nodes)
+            self._peer_uses.learn(nodes, self._asked_ns)
         found = self._sorted.after(nodes, self._here)
         if found is not self._sorted:
             self._check_own_uses(found.mine)

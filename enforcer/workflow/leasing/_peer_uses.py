@@ -23,6 +23,8 @@ from enforcer.cluster.claims import fence_command
 from enforcer.cluster.rosters import HasRosters
 from enforcer.cluster.store import FindsUses, LeaseStore
 from enforcer.model._moves import CURRENT_S, to_follow
+from enforcer.model.clock import boot_ns
+from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.disk_content import has_claim_of_boot
 from enforcer.model.disk_facts import MOVED, UnleasedUse, claims_for_the_boot, uses_in
 from enforcer.model.errors import EnforcerError
@@ -78,13 +80,13 @@ class PeerUses:
         self._by_lun: dict[str, list[_Use]] = {}
         self._listed = frozenset[str]()  # by this node, in the same look
         self._moved: dict[str, str] = {}  # LUN -> a node that has moved
-        self._learnt_s = -math.inf
+        self._asked_ns = -math.inf
         self._all_known = True
         self._self_fenced = set[_Use]()  # of silent nodes, which had leased them and could not say so any more
 
-    def learn(self, records: Sequence[NodeRecord]) -> None:
-        """Take note of the records of all nodes, which have just been read."""
-        self._learnt_s = asyncio.get_running_loop().time()
+    def learn(self, records: Sequence[NodeRecord], asked_ns: int) -> None:
+        """Take note of the records of all nodes. ``asked_ns``: the boot clock before they were asked for."""
+        self._asked_ns = asked_ns
         if records is not self._records or not self._all_known:
             self._all_known = not any(x.luns_unknown for x in records)
         records = self._with_last_told(records)
@@ -211,7 +213,7 @@ class PeerUses:
         return _sentence(_foremost(found)) if found else ""
 
     def _is_current(self, wanted: Collection[ResourceId]) -> bool:
-        current = self._search is None and asyncio.get_running_loop().time() - self._learnt_s < CURRENT_S
+        current = self._search is None and boot_ns() - self._asked_ns < CURRENT_S * SECOND_NS
         current &= self._all_known
         unknown = [r for r in wanted if not (current and r.lun in self._listed) and not is_node_only(r.lun)]
         return not unknown or self._devices.alone

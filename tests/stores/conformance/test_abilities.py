@@ -190,7 +190,7 @@ async def a_node_has_watched_after_a_ttl(c: Cluster, _place: Path) -> None:
     now_ns = 0
     reader = node.store._disk if c.kind == "sanlock" else node.store._snapshots
     reader.attendance = Attendance(30, lambda: now_ns)
-    for seconds, watched in ((0, False), (29, False), (30, True)):
+    for seconds, watched in ((0, False), (29, False), (40, True)):
         now_ns = seconds * 10**9
         await node.store.leases()
         assert node.store.has_watched() == watched

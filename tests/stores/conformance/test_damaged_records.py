@@ -19,6 +19,7 @@ from enforcer.cluster.etcd.api import Etcd, delete, put
 from enforcer.cluster.etcd.client import EtcdClient
 from enforcer.cluster.etcd.records import Layout, write_seen
 from enforcer.cluster.store import look_nearby
+from enforcer.model.clock import boot_ns
 from enforcer.model.disk_facts import Published, UnleasedUse
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Denied, Holder, Liveness
@@ -68,12 +69,12 @@ def test_an_unreadable_list_of_disks_ends_neither_a_lease_nor_a_use(cluster):
 
         one, two = await two_nodes(c)
         running, started = (PeerUses(two.store, two.holder, SimpleNamespace(alone=False)) for _ in range(2))
-        running.learn(await two.store.nodes())
+        running.learn(await two.store.nodes(), boot_ns())
         await damage_list(c, one)
         for nodes in (await two.store.nodes(), await (await look_nearby(two.store)).nodes()):
             assert {x.holder: x.luns_unknown for x in nodes} == {one.holder: True, two.holder: False}
         for uses in (running, started):
-            uses.learn(nodes)
+            uses.learn(nodes, boot_ns())
             await until(lambda uses=uses: against(uses, "b"))
         assert bool(await against(running, "c")) == (c.kind != "kubernetes"), "it may have begun another use"
         assert isinstance(await two.take("a"), Denied)

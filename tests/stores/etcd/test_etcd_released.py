@@ -93,7 +93,7 @@ def test_a_node_that_joins_waits_for_the_answer_of_a_released_node(own_etcd: Etc
         client = EtcdClient([own_etcd.url])
         joining = Joining(Etcd(client), Layout("c/1"), Holder("node-4", "b", "s"), 30)
         records = await RecordCopy(Etcd(client), Layout("c/1")).read(budget_s=10)
-        await joining.speak(records, {"node-1": Holder("node-1", "boot-of-node-1", "s1")})
+        await joining.speak(records, {"node-1": Holder("node-1", "boot-of-node-1", "s1")}, 0)
         await client.close()
         assert "for node-1 to confirm" in joining.why
 

@@ -13,7 +13,7 @@ def watched_at(events):
     found, second = [], 0
     attendance = Attendance(10, lambda: second * 10**9)
     for second, session in events:
-        attendance.missed() if session is None else attendance.read(session)
+        attendance.missed() if session is None else attendance.read(session, age_ns=0)
         found += [second] * attendance.watched
     return found
 
@@ -33,6 +33,14 @@ def test_after_its_start_it_watches_for_a_ttl():
 )
 def test_a_break_begins_the_time_anew(then):
     assert watched_at(reads(0, 5, 10) + then) == [10, 24]
+
+
+def test_an_answer_that_has_waited_counts_from_its_request():
+    second = 0
+    attendance = Attendance(10, lambda: second * 10**9)
+    for second, age_s, watched in ((0, 0, False), (3, 0, False), (12, 6, False), (13, 1, True)):  # noqa: B007
+        attendance.read(1, age_ns=age_s * 10**9)
+        assert attendance.watched == watched
 
 
 def test_a_long_silence_is_a_break_and_a_late_round_is_none():
