@@ -355,7 +355,7 @@ def why_unproven(held: HeldLease) -> str:
     if held.namesake:
         return (
             f"{held.lease.holder.node} runs under boot id {held.namesake} now, but nothing proves that it is the same "
-            "machine: two machines may have one name"
+            "machine: two machines may have one name, as after the restore of a backup"
         )
     if held.liveness is Liveness.STRANDED and held.lease.guarantee is Guarantee.RESERVATION:
         return "it can be evicted once this node has reached the lease store for a whole ttl"

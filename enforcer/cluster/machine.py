@@ -3,6 +3,8 @@
 
 A name proves nothing, because a clone or a replacement has the same. The state directory alone proves nothing either,
 because a clone carries a copy of it. So each boot is written down with the identity of its hardware.
+
+The restored backup of a virtual machine has that identity too. Only a count can tell it (``etcd/boot_counts.py``).
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ from enforcer.model.lease import Holder
 
 log = logging.getLogger(__name__)
 FILE = "boots.json"  # in state_dir
+COUNTS_FILE = "boot-counts.json"  # beside it, because older versions drop what they do not know from that file
 MOST_BOOTS = 100
 
 
@@ -49,8 +52,14 @@ class Machine:
         self._path, self._now = state_dir / FILE, Boot(me.boot_id, me.node, hardware)
         self._known, self._late = self._read(), LateWrites()
         ours = on_this_machine(self._known, self._now)
+        after = tuple(dict.fromkeys(b.boot_id for b in ours if b.boot_id != me.boot_id))
+        counts: dict[str, int] = {}
+        try:
+            counts = _read_counts(state_dir) if after else {}
+        except OSError as error:
+            log.error("leases of earlier boots may stay stranded: %s", error)
         #: This node, with the earlier boots that it proves to be over.
-        self.holder = replace(me, after=tuple(dict.fromkeys(b.boot_id for b in ours if b.boot_id != me.boot_id)))
+        self.holder = replace(me, after=after, counts=tuple(counts.items()))
         #: (name, boot id) of each boot of this machine under another name.
         self.former_names = frozenset((boot.node, boot.boot_id) for boot in ours if boot.node != me.node)
 
@@ -75,3 +84,25 @@ class Machine:
         except (OSError, ValueError, KeyError, TypeError, RecursionError) as error:
             log.error("%s cannot be read (%s): leases of earlier boots stay stranded", self._path, error)
             return []
+
+
+def write_count(state_dir: Path, boot_id: str, count: int) -> None:
+    """Write a boot's count so that it survives a power cut. Raises OSError.
+
+    Those of earlier boots stay, because a restored etcd may have their records again.
+    """
+    earlier = [each for each in _read_counts(state_dir).items() if each[0] != boot_id]
+    counts = dict([(boot_id, count), *earlier][:MOST_BOOTS])
+    atomic_file.write(state_dir / COUNTS_FILE, json.dumps({"version": 1, "counts": counts}) + "\n", durable=True)
+
+
+def _read_counts(state_dir: Path) -> dict[str, int]:
+    """Read the counts by boot id, the newest first. A damaged file has none. Raises OSError."""
+    path = state_dir / COUNTS_FILE
+    try:
+        return {boot_id: int(count) for boot_id, count in json.loads(path.read_bytes())["counts"].items()}
+    except (FileNotFoundError, NotADirectoryError):
+        return {}
+    except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError) as error:
+        log.error("%s is damaged (%s): leases of earlier boots may stay stranded", path, error)
+        return {}

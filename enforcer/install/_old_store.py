@@ -13,6 +13,7 @@ from shlex import quote
 from typing import NamedTuple
 
 from enforcer.cluster.claims import fence_command
+from enforcer.cluster.etcd.store import EtcdStore
 from enforcer.cluster.identity import boot_id, holder, node_name
 from enforcer.cluster.machine import Machine
 from enforcer.cluster.sanlock import records
@@ -49,6 +50,7 @@ class _Stored(NamedTuple):
     leases: Sequence[Lease] = ()
     nodes: Sequence[NodeRecord] = ()
     fenced: Container[Boot] = ()
+    proven: Holder | None = None  # this node, if the store knows more of its earlier boots than its disk
 
 
 class OldStore:
@@ -120,11 +122,16 @@ class OldStore:
             if store is not None:
                 now = await look(store)
                 leases = [x.lease for x in await now.leases() if x.liveness not in TAKEN_OVER]
-                return _Stored(leases, await now.nodes(), await store.fences())
+                nodes = await now.nodes()
+                boots = [boot_of(x.holder) for x in leases] + [boot_of(x.holder) for x in nodes]
+                proven = await store.counts.proven(me, boots) if isinstance(store, EtcdStore) else None
+                return _Stored(leases, nodes, await store.fences(), proven)
         stored = InTime(_LIMIT_S).ask(old.device, lambda: records.load(Area(old.device, old.cluster).read().body))
         return _Stored(stored.leases, (), stored.fenced)
 
     def _judge(self, me: Holder, stored: _Stored) -> _Found:
+        me = stored.proven or me
+
         def is_me(other: Holder) -> bool:
             return other.node == me.node and (other.boot_id == me.boot_id or me.follows(other.boot_id))
 

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -23,6 +24,7 @@ from enforcer.cluster.identity import forget_session, holder, node_name, write_s
 from enforcer.cluster.machine import Machine
 from enforcer.cluster.session import SessionFacts
 from enforcer.keeper import _gate_report
+from enforcer.keeper.counting import Counting
 from enforcer.keeper.in_force import InForce, end_promises, renew_s, under_terms
 from enforcer.keeper.progress import Progress
 from enforcer.keeper.revoker import Patience, end_if_hung
@@ -83,6 +85,8 @@ class Keeper:
         self._tiers = chosen.lost.tiers(cpuinfo)
         self._lifeline = Lifeline(chosen.lost.watchdog, self._tiers, pins=self._pins, run_dir=self._run_dir)
         self._promised: Tiers | None = self._lifeline.tiers  # as the daemon was told; None if that failed
+        self._counting = Counting(chosen, root)
+        self._count: Callable[[SessionFacts], None] = lambda _: None  # for the present session; only etcd has counts
         self._told_ns = -1  # the deadline that the revoker was told
         self._stop = asyncio.Event()
 
@@ -133,6 +137,7 @@ class Keeper:
         for duty in (*duties, stopping):
             duty.cancel()
         await asyncio.gather(*duties, return_exceptions=True)
+        self._counting.stop()
         self._lifeline.end()
         for ended in done:
             if ended is not stopping and not ended.cancelled():
@@ -185,6 +190,7 @@ class Keeper:
         same = SameCluster(access, state_dir, store.cluster, self._holder.node)
         names = former_names(self._run_dir)
         session = EtcdSession(same, store.cluster, self._holder, former_names=names, ttl_s=ttl_s, tiers=self._tiers)
+        self._count = partial(self._counting.turn, session.counts, session.holder)
         return access, session
 
     async def _keep_session(self) -> None:
@@ -245,6 +251,8 @@ class Keeper:
                 if self._lifeline.tiers != self._promised:
                     self._write_session(session.facts, self._lifeline.tiers)
                 self._lifeline.tell()
+                if session.facts is not None:
+                    self._count(session.facts)
             eager = not self._pinned_as or self._tiers.watchdog_s  # for a gate, or for news of the watchdog
             await asyncio.sleep(min(_EAGER_S if eager else _LOOK_S, (end_ns - boot_ns()) / 1e9))
 

@@ -52,6 +52,8 @@ class Holder:
     session: str
     # The earlier boots that it proves to be over (``cluster/machine.py``). None: its program vouches for all of them.
     after: tuple[str, ...] | None = field(default=None, compare=False, repr=False)
+    # (boot id, last count) as its disk has them. On etcd they narrow ``after`` (``cluster/etcd/boot_counts.py``).
+    counts: tuple[tuple[str, int], ...] = field(default=(), compare=False, repr=False)
 
     def follows(self, boot_id: str) -> bool:
         """True if that boot ran on the same machine before this one."""

@@ -110,6 +110,8 @@ async def main(place: Path) -> None:
     reconcile.EVERY_S = looks.SWEEP_S = joining.ROUND_S = standing.ROUND_S = ROUND_S
     # The keeper of 0.3.0 has no arguments for this. It must only renew, and leave this machine's processes alone.
     duties.Machine = lambda me, state_dir, *_: Machine(me, state_dir, place / "root")
+    if counting := getattr(duties, "Counting", None):  # as a virtual machine, whatever runs the test
+        duties.Counting = lambda chosen, _: counting(chosen, place / "root")
     duties.Keeper._watch_daemon = duties.Keeper._watch_revoker = duties._keep_weights = lambda *_: asyncio.Future()
     duties.Keeper._watch_gate = duties._keep_weights
     node = WholeNode(place)

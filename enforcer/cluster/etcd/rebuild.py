@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 
 from enforcer.cluster import rebuilding
 from enforcer.cluster.etcd.api import Etcd, KeyValue, delete, delete_prefix, if_modified_at, if_unwritten_since, put
+from enforcer.cluster.etcd.boot_counts import narrowed
 from enforcer.cluster.etcd.client import Json
 from enforcer.cluster.etcd.epochs import Epoch, read_epoch
 from enforcer.cluster.etcd.record_copy import RecordCopy
@@ -59,6 +60,7 @@ class _Records:
     heard: Mapping[str, Mapping[str, object]]  # the reports for this epoch's stop
     fences: frozenset[str]  # their keys
     written_at: Mapping[str, int]  # the revision of each lease, by its key
+    me: Holder  # with the earlier boots that the counts leave proven
 
 
 class EtcdRebuild:
@@ -90,7 +92,7 @@ class EtcdRebuild:
         said = now.heard.get(self._me.node)
         if said is None or (now.epoch.stopped and said.get("boot_id") != self._me.boot_id):
             return True
-        return any(rebuilding.is_unheard(lease) and rebuilding.speaks_for(self._me, lease) for lease in now.leases)
+        return any(rebuilding.is_unheard(lease) and rebuilding.speaks_for(now.me, lease) for lease in now.leases)
 
     def _with_tokens(self, report: Report) -> Report:
         highest = max(1, self._same.known.epoch + self._same.known.revision)
@@ -98,7 +100,7 @@ class EtcdRebuild:
         return replace(report, uses=tuple(uses))
 
     def _report_steps(self, now: _Records, report: Report) -> list[Step]:
-        layout, me, stopped = self._layout, self._me, bool(now.epoch.stopped)
+        layout, me, stopped = self._layout, now.me, bool(now.epoch.stopped)
         # A fencing of the unheard node was one of this boot, if it still uses anything. Others may have written since.
         fence, unheard = layout.fence(me.node, me.boot_id), layout.fence(me.node, UNHEARD + now.epoch.id)
         fenced = bool(report.uses) and unheard in now.fences
@@ -205,7 +207,8 @@ class EtcdRebuild:
     def _reader(self) -> tuple[Etcd, Callable[[], Awaitable[_Records]]]:
         """A client without a past, and its way to read."""
         layout, etcd = self._layout, Etcd(self._same.inner)
-        copy = RecordCopy(etcd, layout, (layout.epoch, layout.resources, layout.seens, layout.reports, layout.fences))
+        kinds = layout.epoch, layout.resources, layout.seens, layout.reports, layout.fences, layout.counts
+        copy = RecordCopy(etcd, layout, kinds)
 
         async def read() -> _Records:
             records = await copy.read(budget_s=CALL_S)
@@ -226,6 +229,7 @@ class EtcdRebuild:
                 {node: each for node, each in said.items() if each.get("stop") == epoch.id},
                 frozenset(pair.key for pair in records.below[layout.fences]),
                 {pair.key: pair.mod_revision for pair in records.below[layout.resources]},
+                narrowed(layout, self._me, records.below[layout.counts]),
             )
 
         return etcd, read

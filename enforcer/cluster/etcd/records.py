@@ -16,6 +16,7 @@ key below ``/enforcer/CLUSTER/``          TTL      value (JSON)
 ``clean/LUN/PATH``                        none     the state of its filesystem at its last release (etcd/cleans.py)
 ``roster/LUN``                            none     members: who has a key at the storage (etcd/rosters.py)
 ``join/NODE``                             none     boot_id, joined, asked?: question and answer (etcd/joining.py)
+``count/BOOT_ID``                         none     node, count: a copy's disk is behind it (etcd/boot_counts.py)
 ``epoch``                                 none     base, id, stopped, clusters: after a restore (etcd/epochs.py)
 ``report/NODE``                           none     stop, boot_id, cluster, highest: it has reported (etcd/rebuild.py)
 ========================================  =======  ==========================================================
@@ -72,6 +73,7 @@ class Layout:
         self.rosters = self.root + "roster/"
         self.joins = self.root + "join/"
         self.reports = self.root + "report/"
+        self.counts = self.root + "count/"
         self.names_turn = self.root + "turn-of-names"
         self.epoch = self.root + "epoch"
 
@@ -114,6 +116,9 @@ class Layout:
 
     def report(self, name: str) -> str:
         return self.reports + _quote(name)
+
+    def count(self, boot_id: str) -> str:
+        return self.counts + _quote(boot_id)
 
     def about(self, name: str) -> list[str]:
         """The keys that go when a node is retired, beside those of its leases and mounts."""

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from enforcer.cluster import rosters
 from enforcer.cluster.claims import Witness
 from enforcer.cluster.etcd.api import Etcd, KeyValue, delete, if_created_at, if_modified_at, if_unwritten_since, put
+from enforcer.cluster.etcd.boot_counts import BootCounts
 from enforcer.cluster.etcd.client import Json
 from enforcer.cluster.etcd.record_copy import RecordCopy
 from enforcer.cluster.etcd.records import Layout, read_value, unreadable, write_lease, write_value
@@ -27,13 +28,15 @@ class EtcdRosters:
     def __init__(self, etcd: Etcd, layout: Layout, snapshots: Snapshots, me: Holder) -> None:
         self._etcd, self._layout, self._snapshots, self._me = etcd, layout, snapshots, me
         self._copy = RecordCopy(etcd, layout, (layout.rosters,))
+        self._counts = BootCounts(etcd, layout)
 
     async def all(self) -> Mapping[str, tuple[Member, ...]]:
         layout = self._layout
         pairs = (await self._copy.read(budget_s=wait_s(CALL_S))).below[layout.rosters]
         found = {layout.parts(pair.key, layout.rosters, 1)[0]: _members([pair]) for pair in pairs}
         witness = (await self._snapshots.overview(budget_s=wait_s(CALL_S))).now.witness if found else Witness()
-        return {lun: rosters.not_over(members, witness, self._me) for lun, members in found.items()}
+        me = await self._counts.proven(self._me, (each.boot for members in found.values() for each in members))
+        return {lun: rosters.not_over(members, witness, me) for lun, members in found.items()}
 
     async def change(self, lun: str, change: Callable[[Roster], Roster]) -> Roster:
         key, clock = self._layout.roster(lun), asyncio.get_running_loop().time
@@ -44,7 +47,8 @@ class EtcdRosters:
             if not now.nodes.issuperset(member.node for member in stored):
                 named.update(member.node for member in stored)
                 continue
-            before = Roster(rosters.not_over(stored, now.witness, self._me), now.held)
+            me = await self._counts.proven(self._me, (member.boot for member in stored))
+            before = Roster(rosters.not_over(stored, now.witness, me), now.held)
             after = change(before)
             if (after.members, after.leases) == (stored, now.held):
                 return after

@@ -25,11 +25,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from functools import partial
 
-from enforcer.cluster.etcd.api import Etcd, get, if_created_at, put
-from enforcer.cluster.etcd.client import EtcdCaller, EtcdRefused
-from enforcer.cluster.etcd.records import Layout, read_holder, write_node
+from enforcer.cluster.etcd.api import Etcd, delete, get, if_created_at, if_modified_at, put
+from enforcer.cluster.etcd.boot_counts import BootCounts, narrowed
+from enforcer.cluster.etcd.client import EtcdCaller, EtcdRefused, Json
+from enforcer.cluster.etcd.records import MOST_AFTER, Layout, read_holder, write_node
 from enforcer.cluster.session import SLACK_S, SessionFacts
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import Deadlines
@@ -38,6 +40,7 @@ from enforcer.model.guarantee import Tiers
 from enforcer.model.lease import Holder
 from enforcer.model.side_by_side import first_answer
 
+log = logging.getLogger(__name__)
 CALL_S = 3.0  # budget of one call that no caller limits
 OPEN_S = 10.0  # of a write that opens a session: the disk of etcd may be slow
 POLL_S = 0.2  # while an old session runs out
@@ -64,6 +67,8 @@ class EtcdSession:
         self.least_ttl_s = 0  # etcd's minimum, once it has granted more than was asked
         self._etcd = Etcd(client)
         self._layout = Layout(cluster)
+        self.counts = BootCounts(self._etcd, self._layout)
+        self._doubted: set[str] = set()  # the earlier boots that the log has named
         self._ttl_s = ttl_s
         self._tiers = tiers or Tiers()
         self._renewed_ns = 0
@@ -178,12 +183,17 @@ class EtcdSession:
         """Write the node's record if there is none. Only the next read tells whether that has worked."""
         node, boot_id = self.holder.node, self.holder.boot_id
         has_failed = bool(self._unused)
+        proven, unchanged, spent = await self._proof()
         lease, ttl_s = await self._ttl_lease()
         self.least_ttl_s = ttl_s if ttl_s > self._ttl_s else 0
         write = partial(
             self._etcd.write,
-            [if_created_at(self._layout.node(node), 0), if_created_at(self._layout.fence(node, boot_id), 0)],
-            [put(self._layout.node(node), write_node(self.holder), lease=lease)],
+            [
+                if_created_at(self._layout.node(node), 0),
+                if_created_at(self._layout.fence(node, boot_id), 0),
+                *unchanged,
+            ],
+            [put(self._layout.node(node), write_node(proven), lease=lease), *spent],
             budget_s=max(CALL_S, OPEN_S),
         )
         try:
@@ -193,6 +203,23 @@ class EtcdSession:
         except (StoreUnavailable, EtcdRefused):  # it refuses a copy whose TTL lease has ended meanwhile
             if has_failed:
                 raise  # an etcd that is full goes on answering all else, and the caller must learn why
+
+    async def _proof(self) -> tuple[Holder, list[Json], list[Json]]:
+        """Hold the earlier boots against their counts.
+
+        Returns the holder for the record, the compares that keep that true, and the deletions of the counts that are
+        needed no more.
+        """
+        earlier = self.holder.after or ()
+        records = await self.counts.read(earlier)
+        proven = narrowed(self._layout, self.holder, records)
+        for boot_id in (x for x in earlier if not proven.follows(x) and x not in self._doubted):
+            self._doubted.add(boot_id)
+            log.warning("this machine may be a restored copy: boot %s has run for longer than its disk knows", boot_id)
+        revisions = {pair.key: pair.mod_revision for pair in records}
+        keys = [self._layout.count(boot_id) for boot_id in proven.after or ()]
+        unchanged = [if_modified_at(key, revisions.get(key, 0)) for key in keys[:MOST_AFTER]]
+        return proven, unchanged, [delete(key) for key in keys[:MOST_AFTER] if key in revisions]
 
     async def _ttl_lease(self) -> tuple[int, int]:
         """Renew the TTL lease of the last try, or get a new one. Returns its id and its seconds.

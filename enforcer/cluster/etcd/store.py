@@ -69,6 +69,7 @@ from enforcer.cluster.etcd.api import (
     put,
 )
 from enforcer.cluster.etcd.board import EtcdBoard
+from enforcer.cluster.etcd.boot_counts import BootCounts
 from enforcer.cluster.etcd.client import EtcdCaller, EtcdUnusable, Json
 from enforcer.cluster.etcd.grants import grant_ops, turn_key
 from enforcer.cluster.etcd.joining import Joining
@@ -151,6 +152,7 @@ class EtcdStore:
         self._same = client if isinstance(client, SameCluster) and client.grants else None
         self._joining = Joining(self._etcd, self._layout, holder, ttl_s) if self._same is not None else None
         self._seen = SeenRecord(self._etcd, self._layout, holder, CALL_S)
+        self.counts = BootCounts(self._etcd, self._layout)
 
     @property
     def joining(self) -> str:
@@ -416,7 +418,8 @@ class EtcdStore:
             held = [s for s in seen.now.stored if s.lease.holder.node == node]
             gone = [if_created_at(layout.node(node), 0), *(if_modified_at(s.key, s.mod_revision) for s in held[:BATCH])]
             ops, last = [delete(s.key) for s in held[:BATCH]], len(held) <= BATCH
-            ops += [*map(delete, layout.about(node)), delete_prefix(layout.mounts_of(node))] if last else []
+            counts = {layout.count(x.holder.boot_id) for x in await seen.nodes() if x.holder.node == node}
+            ops += [*map(delete, [*layout.about(node), *counts]), delete_prefix(layout.mounts_of(node))] if last else []
             if await self._write_again(gone, ops) and last:
                 return
 
@@ -440,7 +443,8 @@ class EtcdStore:
             now = (await self.look()).now
             me = self._require_session(now)
             node = self.holder.node
-            follows = self.holder.follows
+            boots = [(s.lease.holder.node, s.lease.holder.boot_id) for s in now.stored]
+            follows = (await self.counts.proven(self.holder, [*boots, *now.witness.barred])).follows
             old = [s for s in now.stored if s.lease.holder.node == node and follows(s.lease.holder.boot_id)]
             facts = [b for n, b in now.witness.barred if n == node and follows(b)]
             if not old and not facts:
