@@ -154,6 +154,14 @@ async def look_nearby(store: LeaseStore) -> Telling:
 
 
 @runtime_checkable
+class ForgetsGrants(Protocol):
+    """A store that keeps no trace of a grant after its release, and tells in another way of a takeover."""
+
+    async def is_deposed(self) -> bool:
+        """Tell whether this boot is fenced, or a later boot of its machine has its name. Raises StoreUnavailable."""
+
+
+@runtime_checkable
 class FindsUses(Protocol):
     """A store whose rounds leave nodes out, and that can search their uses without a lease instead."""
 

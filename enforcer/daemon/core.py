@@ -32,12 +32,12 @@ from enforcer.storage.uevents import UeventSocket
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
+from enforcer.workflow.disks.shutdowns import ShutDown
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.leasing.uncounted_uses import UncountedUses
 from enforcer.workflow.reservations.lease_reservations import Reservations
-from enforcer.workflow.reservations.watch import ShutDown
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,8 +52,8 @@ class Start:
     disks: DiskAccess | None = None
     journal: Journal | None = None
     uevents: UeventSocket | None = None
-    shut_down: ShutDown | None = None  # of filesystems, after an eviction
-    cut: Callable[[str, Device], None] | None = None  # of one way to a LUN, after an eviction
+    shut_down: ShutDown | None = None  # of filesystems, after an eviction or a takeover
+    cut: Callable[[str, Device], None] | None = None  # of one way to a LUN, or of a logical volume
     reconfigure_multipathd: Callable[[], Awaitable[bool]] | None = None
     policy_given: bool = False  # the command line has replaced the policy_dirs of the file
 

@@ -63,6 +63,11 @@ CODES: dict[str, Code] = {
         "a disk is in use on two nodes",
         "end one of the two uses, then check the filesystem; to see both: enforcer who",
     ),
+    "taken-over": _critical(
+        Verdict.AT_RISK,
+        "a lease was taken over while its disk was in use here",
+        "umount or end the stopped uses; reboot this node if it was fenced; check the filesystem on its new holder",
+    ),
     "stranded": _warning(
         Verdict.BUT,
         "a node that is gone has stranded leases",

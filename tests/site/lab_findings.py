@@ -55,6 +55,7 @@ FAULTS = (
 # Only a running daemon words these.
 WORDED = (
     ("two-writers", f"IN USE ON TWO NODES: the system of node-2 lives on {LUN}, and it is leased here"),
+    ("taken-over", f"{LUN}: its lease was taken over, so its uses here are stopped"),
     ("disks-alike", "vdb is in use here, and so is a disk with the same content on node-2"),
     ("disk-nameless", "vdb has neither an identity nor a UUID, so it is open, even if another node has it too"),
     (

@@ -19,6 +19,7 @@ from enforcer.cluster.kubernetes.objects import texts
 from enforcer.cluster.kubernetes.own_leases import OwnLeases
 from enforcer.cluster.kubernetes.parts import Parts
 from enforcer.cluster.kubernetes.records import NodeDisk, NodeSession, StoreState, oldest, place
+from enforcer.cluster.kubernetes.standing import is_deposed
 from enforcer.model.clock import boot_ns
 from enforcer.model.lease import UNREADABLE, HeldLease, Holder, Lease, Liveness, NodeRecord
 from enforcer.model.lease_names import is_name
@@ -135,7 +136,7 @@ class Looks:
         for lun, disk in list(known.items()):
             if lun not in mine.sees and lun != WISHES and not any(map(parts.own.is_mine, disk.leases)):
                 del known[lun]
-        await self._own_leases.check(self._state, fenced=session is not None and parts.me.boot_id in session.fenced)
+        await self._own_leases.check(self._state, fenced=is_deposed(parts.me, session))
         heard: Collection[str] = ()
         if session is not None and session.holder == parts.me:
             await self._neighbours.refresh()

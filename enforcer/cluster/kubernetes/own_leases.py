@@ -13,6 +13,7 @@ from dataclasses import replace
 
 from enforcer.cluster.kubernetes.parts import Parts
 from enforcer.cluster.kubernetes.records import NodeDisk, StoreState, oldest
+from enforcer.cluster.kubernetes.standing import is_deposed
 from enforcer.model.lease import Claim, Lease
 from enforcer.model.resource import Mode
 
@@ -73,9 +74,9 @@ class OwnLeases:
 
     async def _lost(self, lease: Lease) -> None:
         parts = self._parts
-        # Others may take the lease of a reader that seems gone, and of a node that has just been fenced.
+        # Others may take the lease of a reader that seems gone, and of a node that has just been fenced or replaced.
         session = await parts.sessions.get(parts.me.node)
-        if lease.mode is not Mode.PR and not (session and parts.me.boot_id in session.fenced):
+        if lease.mode is not Mode.PR and not is_deposed(parts.me, session):
             await parts.stops.stop(f"the lease store has lost the lease of {parts.me.node} on {lease.resource}")
             await parts.standing.state()
         del parts.sure[lease.resource]

@@ -100,3 +100,8 @@ class Standing:
         if found is None or found.holder != self._me:
             raise SessionEnded(NO_SESSION, hint=KEEPER)
         return state
+
+
+def is_deposed(me: Holder, session: NodeSession | None) -> bool:
+    """Tell from its node's session whether others may take a boot's leases: it is fenced, or a copy has replaced it."""
+    return session is not None and (me.boot_id in session.fenced or me.boot_id in (session.holder.after or ()))

@@ -26,6 +26,7 @@ from enforcer.cluster.kubernetes.rebuild import KubernetesRebuild
 from enforcer.cluster.kubernetes.records import NodeDisk, NodeSession, place
 from enforcer.cluster.kubernetes.sessions import Sessions
 from enforcer.cluster.kubernetes.standing import Standing as OwnStanding
+from enforcer.cluster.kubernetes.standing import is_deposed
 from enforcer.cluster.kubernetes.stops import Stops
 from enforcer.cluster.kubernetes.taints import Taints
 from enforcer.cluster.retiring import check_retire
@@ -141,6 +142,10 @@ class KubernetesStore:
     async def fences(self) -> Mapping[tuple[str, str], str]:
         sessions = await self._parts.sessions.all(lenient=True)
         return {(x.holder.node, boot): at for x in sessions for boot, at in x.fenced.items()}
+
+    async def is_deposed(self) -> bool:
+        """See ForgetsGrants."""
+        return is_deposed(self.holder, await self._parts.sessions.get(self.holder.node))
 
     async def nodes(self) -> tuple[NodeRecord, ...]:
         return (await self.look()).records

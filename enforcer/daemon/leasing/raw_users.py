@@ -4,6 +4,7 @@
 The storage refuses their writes, but only as long as it remembers. So a multipath map gets the revoker's error table,
 and a SCSI disk is deleted. An NVMe namespace can only go together with its neighbours, so it is made read-only instead.
 No promise rests on this, so a failure resets nothing. ``cut_recovery.py`` undoes it when the last use has ended.
+``use_stopper.py`` uses the same means after a takeover.
 """
 
 from __future__ import annotations
@@ -14,9 +15,11 @@ import logging
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 
+from enforcer.linux.late_writes import LateWrites
 from enforcer.lost import nvme, removals
 from enforcer.lost.removals import Kind, Removal
 from enforcer.model.resource import Device, DevNum
+from enforcer.model.volumes import volume_name
 from enforcer.storage import read_only
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.workflow.disks.devices import Devices
@@ -43,44 +46,86 @@ class RawUsers:
         self._run_dir = run_dir
         self._writers = writers
         self._notice = notice
+        self._late = LateWrites()
 
     async def stop(self, lun: str, used: list[DevNum], shut_down: set[DevNum]) -> None:
         """Cut a LUN off, unless all its uses are filesystems that have been shut down. Raises nothing."""
         devices = self._devices.on_lun(lun)
         under_maps = {dev for each in devices if each.name.startswith("dm-") for dev in each.below}
-        opened = {dev for dev, processes in self._writers().items() if any(processes)}  # 0 is the kernel
+        opened = self._opened()
         if all(dev in shut_down | under_maps and dev not in opened for dev in used):
             return
-        ports = LunPorts(lun, self._devices, self._disks)
-        if any(nvme.is_namespace(path.name) for path in ports.paths()):
+        if self._is_nvme(lun):
             stop: Callable[[str, Device], None] = self._make_read_only
             targets = [each for each in devices if each.dev in used]
-        else:  # the paths of a map stay, unless a program has opened them: the daemon needs them to leave the LUN
-            stop = self._cut
-            targets = [*ports.maps(), *(path for path in ports.paths() if not ports.maps() or path.dev in opened)]
+        else:
+            stop, targets = self._cut, self._ways(lun)
         stopped = []
         for device in targets:
-            try:
-                await asyncio.to_thread(stop, lun, device)
+            if trouble := await _attempt(stop, lun, device):
+                log.error("%s: its users are not stopped, and only the storage refuses them: %s", device.name, trouble)
+            else:
                 stopped.append(device.name)
-            except OSError as error:
-                log.error(
-                    "%s: its users are not stopped, and only the storage refuses them: %s", device.name, why(error)
-                )
         if stopped:
             self._notice("cut", f"{', '.join(stopped)} cut off: this node was evicted from {lun}")
 
+    async def cut_lun(self, lun: str) -> tuple[list[str], bool]:
+        """Cut a LUN off. Returns the names of what was cut, and whether that is all. Raises nothing."""
+        ways = [] if self._is_nvme(lun) else self._ways(lun)
+        cut = [device.name for device in ways if not await _attempt(self._cut, lun, device)]
+        return cut, 0 < len(cut) == len(ways)
+
+    async def fail_volume(self, volume: Device) -> bool:
+        """Give a logical volume an error table, which ``idle_maps.py`` replaces after its last use. False if not."""
+        return not await _attempt(self._cut, volume.resources[0].lun, volume)
+
+    async def forbid_writes(self, device: Device) -> bool:
+        """Make a device read-only until its last use has ended. False if that fails."""
+        return not await _attempt(self._make_read_only, device.resources[0].lun, device)
+
+    def _is_nvme(self, lun: str) -> bool:
+        return any(nvme.is_namespace(path.name) for path in LunPorts(lun, self._devices, self._disks).paths())
+
+    def _ways(self, lun: str) -> list[Device]:
+        """The paths of a map stay, unless a program has opened them: the daemon needs them to leave the LUN."""
+        ports, opened = LunPorts(lun, self._devices, self._disks), self._opened()
+        return [*ports.maps(), *(path for path in ports.paths() if not ports.maps() or path.dev in opened)]
+
+    def _opened(self) -> set[DevNum]:
+        return {dev for dev, processes in self._writers().items() if any(processes)}  # 0 is the kernel
+
     def _sever(self, lun: str, device: Device) -> None:
         from enforcer.revoker.controls import Controls  # most daemons never need them
+        from enforcer.revoker.maps import VolumeMap
         from enforcer.revoker.ways import way_of
 
-        with contextlib.closing(way_of(device.name, Controls(self._disks.root), lambda job: job())) as way:
+        controls = Controls(self._disks.root)
+        way = (
+            VolumeMap(device.name, controls)
+            if volume_name(device)
+            else way_of(device.name, controls, lambda job: job())
+        )
+        with contextlib.closing(way):
             for address in way.addresses():
-                removals.note(self._run_dir, Removal(device.name, way.kind, address, (lun,), evicted=True))
+                self._note(Removal(device.name, way.kind, address, (lun,), evicted=True))
             if not way.sever():
                 raise OSError("it is still there")
 
+    def _note(self, removal: Removal) -> None:
+        """Write down how to bring a device back. A full /run must not keep its uses going."""
+        with contextlib.suppress(OSError):
+            removals.note_in_any_case(self._run_dir, removal, self._late)
+
     def _make_read_only(self, lun: str, device: Device) -> None:
         if not read_only.is_read_only(self._disks.root, device.dev):
-            removals.note(self._run_dir, Removal(device.name, Kind.WRITING, str(device.dev), (lun,), evicted=True))
+            self._note(Removal(device.name, Kind.WRITING, str(device.dev), (lun,), evicted=True))
             read_only.set_read_only(self._disks, device.dev)
+
+
+async def _attempt(stop: Callable[[str, Device], None], lun: str, device: Device) -> str:
+    """Run one way to stop a device in a thread. Returns why it has failed, or ""."""
+    try:
+        await asyncio.to_thread(stop, lun, device)
+    except OSError as error:
+        return why(error)
+    return ""

@@ -17,18 +17,23 @@ from enforcer.daemon.feature import Feature
 from enforcer.daemon.leasing._disk_leases import DiskLeases
 from enforcer.daemon.leasing._spared_luns import review
 from enforcer.daemon.leasing.lease_news import LeaseNews
+from enforcer.daemon.leasing.lease_notes import LeaseNotes
 from enforcer.daemon.leasing.lease_records import LeaseRecords
 from enforcer.daemon.leasing.raw_users import RawUsers
+from enforcer.daemon.leasing.takeovers import Takeovers
+from enforcer.daemon.leasing.use_stopper import UseStopper
 from enforcer.daemon.own_session import OwnSession
 from enforcer.daemon.reporting import status
 from enforcer.daemon.reporting.news import to_all
 from enforcer.kernel.tables import Tables
+from enforcer.model.deadlines import ROUND_S
 from enforcer.model.guarantee import Ready
 from enforcer.model.lease import HOST, Guarantee
 from enforcer.settings import StoreKind, _terms
 from enforcer.settings.sections import Change
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.path_checks import PathChecks
+from enforcer.workflow.disks.shutdowns import shut_down_mounts
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.leasing._binding import Binding
 from enforcer.workflow.leasing._grant_checks import GrantChecks, RefusalListener
@@ -98,6 +103,20 @@ def wire(
     binding = Binding(_terms.free_marker(base.run_dir, base.settings.store), base.store_state, session.facts)
     disk_leases = disk_leases or DiskLeases()
     tell = to_all(promises.tell, binding.hear, news.hear, LeaseRecords(notice).hear, writers.hear, disk_leases.hear)
+    raw_users = RawUsers(devices, disks, base.run_dir, uses.writers, notice, base.start.cut)
+    shut_down = base.start.shut_down or partial(shut_down_mounts, disks.root)
+    deadlines = base.settings.store.deadlines()
+    takeovers = Takeovers(
+        client,
+        base.store_state,
+        devices,
+        LeaseNotes(base.run_dir / "leases.jsonl", me.boot_id),
+        UseStopper(devices, uses, disks, raw_users, shut_down, notice),
+        notice,
+        is_evicted=reservations.deposed,
+        eviction_s=deadlines.renew_s + ROUND_S,
+    )
+    tell = tell if alone else to_all(tell, takeovers.hear)
     paths = PathChecks(devices, disks, notice, killed=lock.killed(base.run_dir))
     checks = GrantChecks(peer_uses, RememberedCluster(store, me, change), uses, base.store_state, hear_refusal)
 
@@ -115,8 +134,8 @@ def wire(
         binding=binding,
         checks=checks,
         fences_itself=fences_itself,
+        is_stopped=takeovers.is_stopped,
     )
-    deadlines = base.settings.store.deadlines()
     comparison = Comparison(reservations, devices, store, base.reserved, deadlines, notice)
     watch = Watch(
         reservations,
@@ -124,8 +143,8 @@ def wire(
         notice,
         disks.root,
         evicted=leases.waivers.end,
-        stop_others=RawUsers(devices, disks, base.run_dir, uses.writers, notice, base.start.cut).stop,
-        shut_down=base.start.shut_down,
+        stop_others=raw_users.stop,
+        shut_down=shut_down,
         hear_rosters=comparison.hear,
     )
     leftovers = LeftoverMounts(leases.kept, devices, uses, disks, base.run_dir / "mounted-on-host")
@@ -152,6 +171,8 @@ def wire(
             session.status,
             lambda: peer_uses.status(leases.held()),
         ),
+        findings=(takeovers.findings,),
+        on_look=(lambda _: takeovers.hear_round(leases.last_grants),),
         on_kernel_event=(leftovers.hear,),
         on_leases=(binding.after_round, partial(review, bystanders, reservations, leases)),
         loops=(
@@ -160,5 +181,6 @@ def wire(
             partial(news.run, client.session.live),
             partial(watch.run, deadlines.renew_s),
             leftovers.run,
+            *(() if alone else (takeovers.run,)),
         ),
     )

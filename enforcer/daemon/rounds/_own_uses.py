@@ -2,7 +2,7 @@
 """Finds the disks that this node can write to without a lease, for the other nodes to refuse them.
 
 Each use that is named wrongly refuses a failover if this node dies then. So the list is narrow: it has only the top of
-each stack, and neither a reader, an idle map, a use that was cut or evicted, nor an open that lasts only a moment.
+each stack, and neither a reader, an idle map, a use that was cut or stopped, nor an open that lasts only a moment.
 The leases of the store sqlite keep no other node out, so there each use counts as one without a lease.
 """
 
@@ -130,7 +130,7 @@ class OwnUses:
         named = [r for r in device.resources if not is_node_only(r.lun)]
         if device.unidentified and len(named) == len(device.resources) and not device.problem:
             return []
-        return [r for r in named if not self._is_leased(r) and not self._deposed(r.lun)]
+        return [r for r in named if not (self._is_leased(r) or self._deposed(r.lun) or self._leases.is_stopped(r))]
 
     def _is_leased(self, resource: ResourceId) -> bool:
         held = () if self._devices.alone else filter(None, map(self._leases.of, resource.wholes()))

@@ -92,18 +92,20 @@ class Reconciler:
             try:
                 await self._meet_the_store()
             except StoreStopped as stop:
+                self._state.set_backs += 1
                 if not await self._report_to(stop):
                     raise
                 await self._meet_the_store()
             if self._state.trouble:
                 log.info("the lease store answers again")
             self._state.trouble, self._state.stopped = "", False
-            self._state.no_session = False
+            self._state.no_session = self._state.barred = False
         except (StoreUnavailable, LeaseLost) as error:
             if not self._state.trouble:
                 log.warning("the lease store: %s; no lease is granted meanwhile", error)
             self._state.trouble, self._state.stopped = str(error), needs_rebuild(error)
             self._state.no_session = isinstance(error, NoSession)
+            self._state.barred = isinstance(error, LeaseLost) and not self._state.no_session
             self._neighbours.publish_again()
         except EnforcerError as error:
             log.error("reconciling: %s", error)

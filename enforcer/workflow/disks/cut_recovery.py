@@ -6,8 +6,8 @@ before the last use here is over: what an old use still has in memory must never
 open, the kernel has dropped its cached blocks (blkdev_flush_mapping(), block/bdev.c). Its leases are given back then.
 
 A deleted SCSI disk is scanned for, an NVMe controller is connected, and multipathd gives a map its table. An older
-revoker has only set its disks offline, and those are set running. What enforcerd has cut off after an eviction comes
-back in the same way, but needs no session.
+revoker has only set its disks offline, and those are set running. What enforcerd has cut off after an eviction or a
+takeover comes back in the same way, but needs no session.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from enforcer.lost import removals
 from enforcer.lost.files import read_beat, read_deadline
 from enforcer.lost.removals import Kind, Removal
 from enforcer.model.clock import boot_ns
-from enforcer.model.resource import Device, DevNum
+from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.storage import caches, read_only
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.workflow.disks.devices import Devices
@@ -78,22 +78,30 @@ class WayBack:
         if new := sorted(cut - self._cut):
             self._notice("cut", f"{', '.join(new)} cut off: this node's session was not renewed", {"disks": new})
         self._cut = cut
-        by_luns: dict[tuple[str, ...], list[Removal]] = {}
+        by_place: dict[tuple[ResourceId, ...], list[Removal]] = {}
         for removal in removals.read_removals(self._run_dir):
-            by_luns.setdefault(removal.luns, []).append(removal)
-        offline = cut - {removal.name for removed in by_luns.values() for removal in removed}
+            by_place.setdefault(self._place(removal), []).append(removal)
+        offline = cut - {removal.name for removed in by_place.values() for removal in removed}
         due = [removal for removal, (_, at_ns) in self._missing.items() if at_ns <= boot_ns()]
         await asyncio.gather(
             *map(self._put_online, sorted(offline) if offline and self._session_lives() else ()),
-            *(self._bring_back(luns, removed) for luns, removed in by_luns.items() if self._may_return(*removed)),
+            *(self._bring_back(place, removed) for place, removed in by_place.items() if self._may_return(*removed)),
             *map(self._ask_for, filter(self._may_return, due)),
         )
 
     def _may_return(self, *removed: Removal) -> bool:
         return all(removal.evicted for removal in removed) or self._session_lives()
 
-    async def _bring_back(self, luns: tuple[str, ...], removed: list[Removal]) -> None:
-        over = self._on(luns)
+    def _place(self, removal: Removal) -> tuple[ResourceId, ...]:
+        """Name what must be unused before a removal is undone. A read-only partition need not wait for the others."""
+        flagged = (
+            each for each in self._on(removal.luns) if (Kind.WRITING, str(each.dev)) == (removal.kind, removal.address)
+        )
+        return next((each.resources for each in flagged), tuple(map(ResourceId, removal.luns)))
+
+    async def _bring_back(self, place: tuple[ResourceId, ...], removed: list[Removal]) -> None:
+        on_luns = self._on(resource.lun for resource in place)
+        over = [each for each in on_luns if any(whole in place for r in each.resources for whole in r.wholes())]
         tables = [removal for removal in removed if removal.kind is Kind.TABLE]
         flags = {removal.address for removal in removed if removal.kind is Kind.WRITING}
         if not await self._unused(over) or ((tables or flags) and not await self._emptied(over)):

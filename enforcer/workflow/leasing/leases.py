@@ -70,9 +70,12 @@ class Leases:
         binding: Binding | None = None,
         checks: GrantChecks | None = None,
         fences_itself: Callable[[], bool] = lambda: False,
+        is_stopped: Callable[[ResourceId], bool] = lambda _: False,
     ) -> None:
+        """``is_stopped(resource)``: it has uses that were stopped, because their lease was taken over."""
+        self.is_stopped = is_stopped
         self._client, self._store, self._devices, self._uses = client, client.store, devices, uses
-        self._ledger = ledger = Ledger(client.store, devices, reservations, Turns(lambda: boot_ns()), tell)
+        self._ledger = ledger = Ledger(client.store, devices, reservations, Turns(lambda: boot_ns()), tell, is_stopped)
         self._held, self._others, self._turns = ledger.held, ledger.others, ledger.turns
         self.readers = Readers(devices, uses, disks)
         self._sharing = Sharing(self._held, devices, uses, self.readers)
@@ -121,6 +124,11 @@ class Leases:
     def uses(self) -> Uses:
         """What the kernel's counts say of the use of a device."""
         return self._uses
+
+    @property
+    def last_grants(self) -> Mapping[str, tuple[str, int]]:
+        """The node and the token of each LUN's last grant, as the last round has read them."""
+        return self._ledger.last_grants
 
     @property
     def restated(self) -> int:

@@ -31,9 +31,11 @@ class Ledger:
     reservations: Reservations
     turns: Turns
     tell: Tell
+    is_stopped: Callable[[ResourceId], bool] = lambda _: False  # see Leases
     held: Holdings = field(default_factory=Holdings)
     others: OthersLeases = field(default_factory=OthersLeases)
     wished: frozenset[ResourceId] = frozenset()  # callers on other nodes wait for these
+    last_grants: Mapping[str, tuple[str, int]] = field(default_factory=dict)  # as the last round has read them
 
     def publish(self) -> None:
         """What has changed goes to the revoker first, and then to the guard. Raises OSError: it is told next time."""

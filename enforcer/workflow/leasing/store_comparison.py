@@ -53,7 +53,7 @@ class StoreComparison:
             r for r, held in self._held.items() if stored.get(r) != (held.lease.token, held.lease.guarantee)
         }:
             await self._reconcile(resource)
-        turns = await now.last_grants()
+        turns = self._ledger.last_grants = await now.last_grants()
         async for lun, before in self._others.replace(theirs, self._held):
             there = self._others.on(lun)
             self._vetoes.heard(lun, before, there)

@@ -22,6 +22,8 @@ class StoreState:
     adopted: bool = False  # the leases that this boot held before the daemon started are known
     stopped: bool = False  # it answers, but went back in time
     no_session: bool = False  # it answers, but this node has no live session
+    barred: bool = False  # it refuses this boot, which was confirmed fenced
+    set_backs: int = 0  # counts the rounds that have found that it went back in time
     _is_wanted: bool = False
     _pause: asyncio.Timeout | None = field(default=None, init=False)
     _next_round: asyncio.Event = field(default_factory=asyncio.Event, init=False, compare=False)  # set at its end

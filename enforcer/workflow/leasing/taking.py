@@ -46,6 +46,11 @@ PERMIT_NS = 10_000_000_000  # how long a permitted caller may take to reach its 
 MOST_POOLS = 8  # among the facts of one lease, of which a store keeps 16
 _RETAKE_S = 5.0  # of a caller's time, to give a lease back and take it again
 _CHANGED = Denied(Standing.UNKNOWN, "its lease or its reservation has changed meanwhile", remedy="try again")
+_STOPPED = Denied(
+    Standing.UNKNOWN,
+    "its lease was taken over, so its uses here are stopped",
+    remedy="umount them, or end them; see enforcer status",
+)
 
 
 class Taking:
@@ -110,6 +115,8 @@ class Taking:
     async def _take(self, need: Need, budget_s: float) -> Granted | Denied:
         wanted = need.resources
         asked_ns = self._now_ns()
+        if any(map(self._ledger.is_stopped, wanted)):
+            return _STOPPED
         if not need.in_use and (denied := self._sharing.of_readers(need.device, need.want, itself=True)):
             return denied
         await self.release_left_over(need.device, need.want)

@@ -11,7 +11,6 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from enforcer.lost import filesystems
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Guarantee, Lease
 from enforcer.model.pools import is_pool
@@ -19,6 +18,7 @@ from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import DevNum
 from enforcer.model.roster import Member, Role
 from enforcer.storage.reservations import is_kept
+from enforcer.workflow.disks.shutdowns import ShutDown, shut_down_in_time, shut_down_mounts
 from enforcer.workflow.reservations import leaving
 from enforcer.workflow.reservations._hidden_paths import HIDDEN_PATHS
 from enforcer.workflow.reservations._withdrawal import withdraw
@@ -30,10 +30,7 @@ from enforcer.workflow.reservations.membership import Membership
 from enforcer.workflow.ticks import tick
 
 log = logging.getLogger(__name__)
-#: Shuts the filesystems on some devices down, and tells of each that is done.
-ShutDown = Callable[[list[DevNum], Callable[[DevNum], None]], None]
 _PATHS_S = 1.0  # a path that has failed must leave its map before it can come back
-_SHUTDOWN_S = 5.0  # a filesystem that hangs must not keep the raw users going
 _ALARMS = {
     Standing.DEPOSED: "this node was evicted, so its uses there are stopped; umount them, or end them",
     Standing.VANISHED: "the storage has lost this node's reservation; its leases promise nothing until their uses end",
@@ -61,10 +58,10 @@ class Watch:
         hear_rosters: Callable[[Mapping[str, tuple[Member, ...]] | None], None] = lambda _: None,
     ) -> None:
         self._hear_rosters = hear_rosters
-        self._shut_down = shut_down or self._shut_down_mounts
+        self._shut_down = shut_down or partial(shut_down_mounts, root)
         self._evicted = evicted
         self._stop_others = stop_others
-        self._reservations, self._held, self._notice, self._root = reservations, held, notice, root
+        self._reservations, self._held, self._notice = reservations, held, notice
         self._alarms: dict[str, Standing] = {}
         self._harmless: set[str] = set()  # of those LUNs: the node was evicted while it had only a lease there
         self._looks: dict[str, asyncio.Task[None]] = {}
@@ -231,20 +228,9 @@ class Watch:
 
     async def _stop_uses(self, lun: str) -> None:
         used = self._reservations.used_on(lun)
-        shut_down: set[DevNum] = set()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_SHUTDOWN_S):
-                await asyncio.to_thread(self._shut_down, used, shut_down.add)
+        shut_down = await shut_down_in_time(self._shut_down, used)
         if self._stop_others is not None:
-            await self._stop_others(lun, used, set(shut_down))
-
-    def _shut_down_mounts(self, devices: list[DevNum], done: Callable[[DevNum], None]) -> None:
-        """ext4 would go on taking writes into its cache, and its programs would not know that they are lost."""
-        by_number = {str(dev): dev for dev in devices}
-        for dev, path in filesystems.reachable(by_number, self._root):
-            with contextlib.suppress(OSError):
-                if filesystems.shut_down(dev, path):
-                    done(by_number[dev])
+            await self._stop_others(lun, used, shut_down)
 
 
 def _has_to_stay(entry: Member | None, told: tuple[Member, ...] | None, report: Report | None) -> bool:
