@@ -92,6 +92,7 @@ class File:
     direct: bool = False  # it goes past the cache
     unprotected: bool = False  # it is older than the gate, and has not had a lease yet
     early: bool = False  # its node has booted with it, so it may write beside another node until it has a lease
+    stopped: bool = False  # by its own daemon
     overtaken: str = ""  # the boot that has written here since this file began to
 
     @property

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 SAFETY, REFUSED, WARNING = CLASSES = ("safety", "refused failover", "wrong warning")  # the worst one first
 _OF_REFUSED = (
-    *("stuck", "no-takeover", "bad-remedy", "no-promise", "no-session", "evicted", "false-veto"),
+    *("stuck", "no-takeover", "bad-remedy", "no-promise", "no-session", "evicted", "wrong-stop", "false-veto"),
     *("late-answer", "void-permit", "own-disk", "no-end", "left-res", "left-key", "left-roster", "left-conflict"),
 )
 _OF_WARNING = ("warning", "unreported", "false-protected", "unnamed", "unannounced", "false-finding", "left-mount")

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 from enforcer.model.resource import DevNum
-from enforcer.storage import caches
+from enforcer.storage import caches, read_only
 from enforcer.storage._commands.sending import SgIo
 from enforcer.storage.disk_access import OpenDisk
 from enforcer.storage.usage import Usage, Writer
@@ -162,6 +162,8 @@ class _Open(OpenDisk):
     def ioctl(self, request: int, argument: Any = 0) -> Any:
         if request == caches.BLKFLSBUF:
             self._flush()
+        elif request == read_only.BLKROSET and any(argument):
+            self._on_command(self._device, "read-only")
         elif request == caches.BLKRRPART and not self._block.reread(self._travel("sectors")):
             raise _error(errno.EBUSY)
         elif request >> 8 == 0x22 and self._device.lun is not None:

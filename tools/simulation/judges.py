@@ -20,6 +20,7 @@ from tools.simulation.block import Device, File
 from tools.simulation.etcd import Etcd, Json
 from tools.simulation.kernel import Kernel
 from tools.simulation.scheduler import world
+from tools.simulation.stops import Stops
 from tools.simulation.storage import STRANGER, Lun, Setup
 
 _OF_RENEWALS = ("kill-keeper", "stop-keeper", "slow-state", messages.RESTORED)
@@ -40,17 +41,28 @@ class Judges:
         self._unreserved: set[tuple[str, str, str]] = set()  # such leases, if a warning came before them
         self._promises = Promises(etcd, setup.ttl_s, luns)
         self._beliefs = Beliefs()
+        self.stops = Stops(etcd)
         self.switched_off: set[str] = set()  # the boots that a fence agent has ended
 
     @property
     def kernels(self) -> list[Kernel]:
         return [kernel for kernel in self.boots if kernel.host.on]
 
+    @property
+    def _trusted(self) -> list[Kernel]:
+        return [kernel for kernel in self.kernels if kernel.boot_id not in self.stops.given_up]
+
     def watch(self, kernel: Kernel) -> None:
         """Begin to judge a new boot."""
         self.boots.append(kernel)
         kernel.gate.on_entry = partial(self._of_entry, kernel)
-        kernel.on_command = partial(self._beliefs.command, kernel)
+        kernel.on_command = partial(self._of_command, kernel)
+
+    def _of_command(self, kernel: Kernel, device: Device, command: str) -> None:
+        if command == "read-only":
+            self.stops.make_read_only(kernel, device)
+        else:
+            self._beliefs.command(kernel, device, command)
 
     def _of_entry(self, kernel: Kernel, dev: DevNum) -> None:
         device = kernel.block.devices.get(dev)
@@ -60,7 +72,7 @@ class Judges:
     def changed(self, who: str) -> None:
         """Judge a revision of etcd that this process has written."""
         self._promises.changed(who)
-        self._promises.of_fences(self.kernels)
+        self._promises.of_fences(self._trusted)
         self.check()
 
     def oust(self, node: str) -> None:
@@ -84,9 +96,10 @@ class Judges:
         leases = self._etcd.records("res/")
         self._follow_sessions(leases)
         self._beliefs.follow(leases, self.kernels)
+        self.stops.follow(leases, self.kernels)
         for kernel in self.kernels:
             self._promises.of_deadline(kernel)
-        files = [(kernel, file) for kernel in self.kernels for file in kernel.block.files if file.writes]
+        files = [(kernel, file) for kernel in self._trusted for file in kernel.block.files if file.writes]
         writers = [(kernel, file) for kernel, file in files if file.device.writable()]
         for (kernel, file), (other, theirs) in itertools.product(writers, files):
             if file.is_ungated or theirs.is_ungated:
@@ -123,6 +136,8 @@ class Judges:
             early = {x.device.lun.name for x in kernel.block.files if x.is_ungated and x.device.lun}
             if early and any(key.partition("/")[0] in early and x["boot_id"] != boot for key, x in leases.items()):
                 kernel.conditions.note(messages.OUSTED)
+            if boot in self.stops.given_up:
+                kernel.conditions.note(messages.GIVEN_UP)
             if boot in self._lapsed:
                 kernel.conditions.note(messages.LAPSE)
                 files = (x for x in kernel.block.files if not (x.reads or x.holder.startswith("dm-")))
@@ -167,6 +182,8 @@ class Judges:
         """Judge a file that has just become a writer."""
         self._beliefs.of_new_writer(kernel, file)
         device = file.device
+        if file.stopped and device.writable():
+            world.wrong("no-stop", f"{kernel.boot_id} takes up its stopped use of {device.name} again")
         inside = {str(boot_id) for _, boot_id in device.lun.array.inside} if device.lun else set()
         for boot_id in inside - {kernel.boot_id}:
             world.wrong("two-writers", f"{kernel.boot_id} uses {device.name}, and a write of {boot_id} can still land")
@@ -218,6 +235,7 @@ class Judges:
         """A node that promises no silence may open again what it writes to, unless it is in use on two nodes."""
         excused = self._had(kernel, "kill-daemon", "restart", "older-use", messages.CONFLICT)
         excused |= self._anywhere("migrate")
+        excused |= kernel.boot_id in self.stops.given_up
         if self._setup.takeover == "none" and not (excused or device.gone):
             world.wrong("own-disk", f"{kernel.boot_id} writes to {device.name}, and cannot open it again")
 

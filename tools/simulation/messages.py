@@ -28,10 +28,12 @@ REMAPPED = "remapped"  # the storage array has put another LUN behind a path
 NO_PR_HELPER = "no-pr-helper"  # the hypervisor forbids reservation commands
 RESIZED = "resized"  # a partition has another size in the kernel than in its table
 RESTORED = "restored"  # etcd has gone back in time
+COPY = "copy"  # the machine was started from a backup
 GATEWAYS = "gateways"  # the nodes reach a LUN by gateways that keep separate reservations
 HIDDEN_PATHS = "hidden-paths"  # a hypervisor has two paths behind a guest's disk
 VIRTIO = "virtio"  # a virtio disk is used
 NAMED = "named"  # a disk in use has got a content name, and has a lease for that only after the next round
+GIVEN_UP = "given-up"  # somebody has wrongly declared this running boot to be over
 ANYWHERE = "anywhere "  # before a cause that may be on another node
 THERE = "there "  # before a cause on the node whose name begins the warning
 FALSE_REFUSALS = ("does not know has mounted", "which is not ours", "an internal error")
@@ -47,6 +49,8 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "^the lease store: the lease store did not answer": _STORE,
     "a scan of all processes (takes longer|has not ruled out)": ("slow-look", *_HELD_UP),
     "this node was evicted, so its uses there are stopped": (LAPSE,),
+    "its lease was taken over, so its uses here are stopped": (LAPSE,),
+    "the storage has lost this node's reservation": (GIVEN_UP,),  # the roster has forgotten that it was evicted
     "is kept: .* is (still claimed|not where the partition table)": (ANYWHERE + "repartition", RESIZED),
     "the settings name the cluster .*, but this node stays in": (OTHER_CLUSTER,),
     "^a reload does not apply|^the last session has a ttl": (EDITED,),
@@ -55,6 +59,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "is not fenced, and not tried again .*(lease store|no live session)": _STORE,
     "the array has put .* behind": (REMAPPED,),
     "the lease store went back in time": (RESTORED,),
+    "^this machine may be a restored copy": (COPY,),
     "is not handed over to": (ANYWHERE + "migrate",),
     "is not handed over to .*: the lease store did not answer": _HELD_UP,
     "no reservation is used: it was in use here before": ("older-use", "older-reader", "unreserved", CLAIMED, LAPSE),

@@ -9,7 +9,7 @@ import shutil
 import threading
 import traceback
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any, cast
@@ -22,7 +22,7 @@ from enforcer.daemon.service import Service
 from enforcer.keeper.duties import Keeper
 from enforcer.linux import room
 from enforcer.lost import single_instance
-from enforcer.model.resource import DevNum
+from enforcer.model.resource import Device, DevNum
 from tools.rig.uevents import Uevents
 from tools.simulation._agents import Agent, Switch
 from tools.simulation._revoker import Revoker
@@ -94,8 +94,16 @@ class Node:
     """The machine, with all that outlasts a boot."""
 
     def __init__(
-        self, place: Path, setup: Setup, luns: list[Lun], nameless: list[Lun], network: Network, judges: Judges
+        self,
+        place: Path,
+        setup: Setup,
+        luns: list[Lun],
+        nameless: list[Lun],
+        network: Network,
+        judges: Judges,
+        starts: Counter[str] | None = None,
     ) -> None:
+        """``starts``: those of a machine with the same name, so that no boot gets the id of another."""
         self.name = place.name
         self.place = place
         self.setup = setup
@@ -106,7 +114,7 @@ class Node:
         self.conditions = Conditions()
         self._off = contextlib.ExitStack()
         self.audit_only = False
-        self.starts = Counter[str]()
+        self.starts = Counter[str]() if starts is None else starts
         self.refusals: list[str] = []  # the reasons, as the journal has them
         self.switch = Switch(self.conditions, lambda: self.boot.host.on, self._switched_off)
         self.switches: dict[str, Switch] = {}  # of all nodes
@@ -220,9 +228,13 @@ class Boot:
         self._loops["keeper"].run_until_complete(keeper.run())
 
     def _daemon(self) -> None:
-        def stop_uses(*_: object) -> None:
-            """The uses go on, because the array alone must keep them out."""
+        def shut_down(devices: list[DevNum], done: Callable[[DevNum], None]) -> None:
             self.node.judges.evicted(self.kernel, "it stops its own uses")
+            self.node.judges.stops.shut_down(self.kernel, devices, done)
+
+        def cut(_lun: str, device: Device) -> None:
+            self.node.judges.evicted(self.kernel, "it stops its own uses")
+            self.node.judges.stops.cut(self.kernel, device.dev)
 
         if any(
             file.dirty or file.reads for file in self.kernel.block.files
@@ -239,8 +251,8 @@ class Boot:
             disks=Disks(self.kernel, self.node.judges.check),
             journal=_Journal(self),
             uevents=cast(Any, self.kernel.uevents),
-            shut_down=stop_uses,
-            cut=stop_uses,
+            shut_down=shut_down,
+            cut=cut,
             reconfigure_multipathd=self.multipathd.reconfigure,
         )
         self._service = Service(start, self.kernel.gate.in_force())

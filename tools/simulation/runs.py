@@ -24,6 +24,7 @@ from enforcer.linux.descriptors import pidfd_open
 from tools.simulation import _acts, system
 from tools.simulation._drills import hold_drill
 from tools.simulation._quiet import settle
+from tools.simulation.depositions import depose
 from tools.simulation.episodes import EPISODES
 from tools.simulation.plans import Plan
 from tools.simulation.play import play, use_free_disks
@@ -152,6 +153,8 @@ def story_of(plan: Plan) -> Callable[[Site], None]:
             settle(site)
         for drill in (drill for drill in plan.drills if not drill.older):
             hold_drill(site, drill)
+        for deposition in plan.depositions:
+            depose(site, deposition)
         use_free_disks(site)
 
     return story
@@ -181,11 +184,15 @@ def run_plans(plans: Iterable[Plan], jobs: int) -> Generator[tuple[Plan, Result]
 
 def shrink(plan: Plan, judge: str) -> Plan:
     """Leave out drills, and ever shorter rows of steps, as long as this judge still complains."""
+    if plan.depositions and judge in run(story_of(replace(plan, depositions=())), plan.setup, plan.seed).complaints:
+        plan = replace(plan, depositions=())
     for drill in plan.drills:
         fewer = replace(plan, drills=tuple(each for each in plan.drills if each is not drill))
         if judge in run(story_of(fewer), plan.setup, plan.seed).complaints:
             plan = fewer
-    if plan.drills and judge in run(story_of(replace(plan, steps=())), plan.setup, plan.seed).complaints:
+    if (plan.drills or plan.depositions) and judge in run(
+        story_of(replace(plan, steps=())), plan.setup, plan.seed
+    ).complaints:
         return replace(plan, steps=())
     size = len(plan.steps)
     while size > 1:

@@ -165,7 +165,7 @@ class Use:
             with self._own_mark(device):
                 self._last()
             reader = File(file.device, writes=True, dirty=True, unprotected=file.unprotected, overtaken=file.overtaken)
-            if dirty := self._step.twist == "dirty" and not file.unprotected:
+            if dirty := self._step.twist == "dirty" and not (file.unprotected or file.stopped):
                 self._block.files.append(reader)
             self._kernel.close(file)
         if dirty:
@@ -217,7 +217,13 @@ class Use:
     def _mark(self, superblock: Superblock, *, mounted: bool) -> None:
         device = superblock.files[0].device
         is_ext4 = not superblock.files[0].early  # that is an XFS, whose writes beside a holder leave no flag to veto
-        if len(superblock.mounts) == 1 and device.lun and device.writable() and is_ext4:
+        if (
+            len(superblock.mounts) == 1
+            and device.lun
+            and device.writable()
+            and is_ext4
+            and not superblock.files[0].stopped
+        ):
             device.lun.mark_ext4(device.start, mounted=mounted)
 
     def _sfdisk(self) -> None:
