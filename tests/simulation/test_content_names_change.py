@@ -3,15 +3,18 @@
 
 import asyncio
 
+import pytest
 from lab_claims import fence
 from lab_contents import SETTLE_S, attach, boot, mount, set_policy
 from lab_site import away, check, end
 
 from enforcer.daemon.claims.signs import Signs
+from enforcer.daemon.contents.comparer import Comparer
 from enforcer.daemon.contents.lifetimes import Lifetimes
 from enforcer.daemon.contents.tracked_disks import TrackedDisks
 from enforcer.model.resource import DevNum
 from enforcer.workflow.leasing.taking import Taking
+from enforcer.workflow.requests.policy_stage import PolicyStage
 from tools.rig import labels
 from tools.simulation.block import Device
 from tools.simulation.conditions import Fault
@@ -20,6 +23,7 @@ from tools.simulation.steps import Step
 from tools.simulation.storage import TemplateLun
 from tools.simulation.uses import Use
 
+NAME = "content-0123456789abcdef"
 RULE = '[[rule]]\nid = "part"\nmode = "enforce"\non = ["mount", "write-open"]\nmatch = { device = ["/dev/vdb1"] }\n'
 
 
@@ -86,6 +90,31 @@ def test_a_copy_that_loses_its_name_just_before_the_permit_is_mounted(monkeypatc
 
         monkeypatch.setattr(Taking, "take", take_and_lose_name)
         assert Use(site, Step("mount", 1), there).worked(), two.refusals
+
+    check(story, ruled=False)
+
+
+@pytest.mark.parametrize("comes_after_s", [0, 0.0002, 0.001])
+def test_a_private_disk_that_gets_a_name_just_after_its_permit_is_mounted(monkeypatch, comes_after_s):
+    decide, choose, comparers, tasks = PolicyStage.decide, Comparer.choose, {}, []
+
+    async def give_name(comparer):
+        await asyncio.sleep(comes_after_s)
+        comparer._tracked.names = lambda: dict.fromkeys(comparer._tracked.all, NAME)
+        await comparer._apply()
+
+    def decide_and_give_name(stage, request):
+        tasks.append(asyncio.create_task(give_name(comparers["node-0"])))
+        return decide(stage, request)
+
+    monkeypatch.setattr(Comparer, "choose", lambda self, look: choose(comparers.setdefault(self._here, self), look))
+    monkeypatch.setattr(PolicyStage, "decide", decide_and_give_name)
+
+    def story(site):
+        one = site.nodes[0]
+        assert Use(site, Step("fsconfig"), attach(one, TemplateLun())).worked()
+        sleep(0.2)
+        assert comparers[one.name]._devices.content_names
 
     check(story, ruled=False)
 

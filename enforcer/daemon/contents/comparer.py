@@ -33,6 +33,7 @@ from enforcer.workflow.requests.compared_disks import Doubt
 log = logging.getLogger(__name__)
 _RECENT_S = 2 * ROUND_S  # shorter than any session, so no other node has taken this one for silent since
 _QUICK_S = 0.3  # between two rounds, while questions and answers go to and fro
+_PERMIT_S = 0.1  # a caller that was permitted has passed the guard by then
 _WRITE_S = 0.5  # then the round goes on beside the write
 
 
@@ -60,7 +61,8 @@ class Comparer:
         self._leased: Leased = ()
         self._guarded: dict[str, str] = {}  # the names under which an earlier round has guarded the disks
         self._looked_s: dict[str, float] = {}  # by name: when the last look with it began
-        self._quick_until_s = -math.inf
+        self._quick_until_s = self._kept_until_s = -math.inf
+        self._renamed: set[str] = set()  # the disks whose names are changing
         self._noticed: dict[str, object] = {}  # ``OtherNodes.unnoticed``, when the last look at the disks began
         self._dialogue: object = None
         self._on_disk: list[Record] | None = None
@@ -215,16 +217,25 @@ class Comparer:
             waiting = frozenset(lun for lun, each in self._tracked.all.items() if _must_wait(each))
             contested = frozenset(x.own.lun for x, disk in self._disks() if disk.record.contested) & waiting
             nameless, noticed = self._own.nameless, self._noticed
-            if renamed := {lun for lun, _ in names.items() ^ devices.content_names.items()}:
-                await self._guard(Compared(nameless, waiting | renamed, contested))
-                devices.content_names = names
-                for lun in sorted(renamed):
-                    log.info("%s has %s", lun, f"the name {names[lun]}" if lun in names else "no content name any more")
-                    await devices.look_at(self._numbers_on(lun))
-            await self._guard(Compared(nameless, waiting, contested))
+            self._renamed = {lun for lun, _ in names.items() ^ devices.content_names.items()}
+            try:
+                if self._renamed:
+                    await self._rename(names, Compared(nameless, waiting | self._renamed, contested))
+                await self._guard(Compared(nameless, waiting, contested))
+            finally:
+                self._renamed = set()
             await self._end_waits(noticed)
             await devices.judge_again(self._with_old_names())
         await self._write_soon()
+
+    async def _rename(self, names: dict[str, str], meanwhile: Compared) -> None:
+        if (left_s := self._kept_until_s - _now_s()) > 0:
+            await asyncio.sleep(left_s)  # the guard would refuse a caller whose permit is for the old name
+        await self._guard(meanwhile)
+        self._devices.content_names = names
+        for lun in sorted(self._renamed):
+            log.info("%s has %s", lun, f"the name {names[lun]}" if lun in names else "no content name any more")
+            await self._devices.look_at(self._numbers_on(lun))
 
     def _numbers_on(self, lun: str) -> list[DevNum]:
         """A copy in use has only the content name that it has lost, so the catalogue does not find it by its LUN."""
@@ -277,6 +288,13 @@ class Comparer:
             if doubt := self._doubt_of(each):
                 return doubt
         return None
+
+    def keep_name(self, device: Device) -> bool:
+        """See :class:`Doubts`."""
+        if self._renamed and any(each.own.lun in self._renamed for each in self._below(device)):
+            return False
+        self._kept_until_s = _now_s() + _PERMIT_S
+        return True
 
     def compare_again(self, device: Device) -> bool:
         """See :class:`Doubts`. A disk that has followed another node's writes is compared too, but nobody waits."""

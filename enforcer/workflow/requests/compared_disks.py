@@ -45,6 +45,9 @@ class Doubts(Protocol):
     async def doubt(self, device: Device) -> Doubt | None:
         """Say what keeps a use waiting."""
 
+    def keep_name(self, device: Device) -> bool:
+        """Let its content name stay for the moment that a permit needs. Returns False while that is changing."""
+
     def compare_again(self, device: Device) -> bool:
         """Ask the nodes that have the name of its disk. Returns False unless the disk may be their disk's copy."""
 
@@ -110,13 +113,24 @@ class ComparedDisks:
         return None if self.has_lost_name(request) else refusal
 
     def has_lost_name(self, request: Request) -> bool:
-        """Tell whether a disk has lost the content name under which it was judged. A lease for that opens nothing."""
-        found = request.found
-        names = _content_names((found.device, *found.others)) if found.device is not None else set()
-        return bool(names and names.difference(self._devices.content_names.values()))
+        """Tell whether a disk has lost the name under which it was judged, or is about to.
+
+        A lease for that name opens nothing. After False, the name stays until the caller has passed the guard.
+        """
+        doubts, found = self._doubts, request.found
+        if doubts is None or found.device is None:
+            return False
+        devices, now = (found.device, *found.others), self._devices.content_names
+        if not all(map(doubts.keep_name, devices)):
+            return True
+        names = _content_names(devices)
+        due = {now[r.lun] for each in devices for r in each.resources if r.lun in now}
+        return not due <= names or bool(names and names.difference(now.values()))
 
     async def _doubt(self, doubts: Doubts, devices: Sequence[Device]) -> Doubt | None:
-        """Nobody waits for a disk that is not enforced, or that has this node's lease."""
+        """Nobody waits for a disk that is not enforced, or that has this node's lease, unless its name is changing."""
+        while not all(map(doubts.keep_name, devices)):  # noqa: ASYNC110, the caller's deadline ends it
+            await asyncio.sleep(_POLL_S)
         for known in filter(None, [self._devices.known.get(each.dev) for each in devices]):
             is_enforced = known.guarding.guarded and not known.guarding.audit
             needs_lease = is_enforced and not self._devices.table.covering(known.device)
