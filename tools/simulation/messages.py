@@ -96,6 +96,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "^cannot save the last seen state of etcd .* holds the lock": (*_HELD_UP, "stop-keeper"),
     "/root/run.*No space left|No space left.*/root/run": (RUN,),
     "/state.*No space left|No space left.*/state": (STATE,),
+    "is still in its map: No space left": (RUN,),
     "^audit records are lost": (LOG,),
     "is still open, but no disk is left below it": (RUN,),  # the note of its cut is missing
 }
