@@ -7,8 +7,33 @@ from tools.mutants.row import Mutant
 
 MODEL = "tests/model/test_proofs.py::test_two_machines_never_write"
 RESTORE = "tests/vm/failures/test_restore.py::test_a_node_that_was_away_does_not_believe_a_restored_etcd"
+COPIES = "tests/simulation/test_restored_copies.py"
 
 MUTANTS = (
+    Mutant(
+        "copy-proves-a-reboot",
+        "A restored backup frees no lease of its original.",
+        "enforcer/cluster/etcd/boot_counts.py",
+        "return record is None or (",
+        "return True or (",
+        f"{COPIES}::test_a_copy_needs_a_confirmation",
+    ),
+    Mutant(
+        "count-misses-the-disk",
+        "A count reaches the store only after the disk, so a failed write strands no reboot.",
+        "enforcer/keeper/counting.py",
+        "        return not trouble\n",
+        "        return True\n",
+        f"{COPIES}::test_a_failed_count_delays_no_renewal_and_strands_nothing",
+    ),
+    Mutant(
+        "view-as-old-as-its-answer",
+        "A node that was paused after a read does not miss the mark of a node that moves.",
+        "enforcer/workflow/leasing/_peer_uses.py",
+        "self._asked_ns = asked_ns",
+        "self._asked_ns = boot_ns()",
+        "tests/simulation/test_store_moves.py::test_a_node_that_was_paused_after_a_read_does_not_miss_the_mark",
+    ),
     Mutant(
         "clone-proves-a-reboot",
         "A copy of the state directory on other hardware frees no lease.",
@@ -29,15 +54,15 @@ MUTANTS = (
         "silence-unnoticed",
         "A node that has not read the store for long joins again before it grants.",
         "enforcer/cluster/etcd/joining.py",
-        "if away or (session and",
-        "if (session and",
+        "if away or (created and",
+        "if (created and",
         "tests/stores/etcd/test_etcd_restore.py::test_a_node_that_was_away_grants_nothing_from_a_restored_copy",
     ),
     Mutant(
         "new-session-unnoticed",
         "A node with a new session joins again before it grants.",
         "enforcer/cluster/etcd/joining.py",
-        "self._session not in (0, session)",
+        "self._session not in (0, created)",
         "False",
         "tests/stores/etcd/test_etcd_restore.py::test_a_node_that_was_away_grants_nothing_from_a_restored_copy",
     ),

@@ -15,6 +15,7 @@ from typing import Any
 
 from tools.simulation import _acts, _agents, disks, full_filesystems, network
 from tools.simulation._drills import LAPSES, RESTARTS, SILENCES, Drill
+from tools.simulation.copies import Restore, plan_restore
 from tools.simulation.depositions import Deposition, plan_depositions
 from tools.simulation.episodes import EPISODES
 from tools.simulation.play import BLOWS, DELAYS, LOSSES, READY_S
@@ -40,13 +41,14 @@ class Plan:
     steps: tuple[Step, ...]
     drills: tuple[Drill, ...] = ()  # after the steps; that of an older use comes before them
     episode: str = ""  # after the steps too
-    depositions: tuple[Deposition, ...] = ()  # last of all
+    depositions: tuple[Deposition, ...] = ()  # after the drills
+    restore: Restore | None = None  # last of all
 
 
 def make(seed: int, **fixed: Any) -> Plan:
     """The last digit of a seed says its kind. ``fixed``: the fields of the setup that the seed does not choose."""
     plan = _of_luns(seed, fixed)
-    plan = replace(plan, depositions=plan_depositions(seed, plan.setup))
+    plan = replace(plan, depositions=plan_depositions(seed, plan.setup), restore=plan_restore(seed, plan.setup))
     if plan.setup.ruled:
         return plan
     dice = random.Random(f"nameless {seed}")

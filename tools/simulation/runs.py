@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from enforcer.linux.descriptors import pidfd_open
-from tools.simulation import _acts, system
+from tools.simulation import _acts, copies, system
 from tools.simulation._drills import hold_drill
 from tools.simulation._quiet import settle
 from tools.simulation.depositions import depose
@@ -140,6 +140,7 @@ def run(story: Callable[[Site], object], setup: Setup, seed: int = 0) -> Result:
 
 def story_of(plan: Plan) -> Callable[[Site], None]:
     def story(site: Site) -> None:
+        restore = copies.prepare(site, plan.restore) if plan.restore else None
         for drill in (drill for drill in plan.drills if drill.older):
             hold_drill(site, drill)
         play(site, plan.steps)
@@ -155,6 +156,8 @@ def story_of(plan: Plan) -> Callable[[Site], None]:
             hold_drill(site, drill)
         for deposition in plan.depositions:
             depose(site, deposition)
+        if restore:
+            restore()
         use_free_disks(site)
 
     return story
@@ -184,6 +187,8 @@ def run_plans(plans: Iterable[Plan], jobs: int) -> Generator[tuple[Plan, Result]
 
 def shrink(plan: Plan, judge: str) -> Plan:
     """Leave out drills, and ever shorter rows of steps, as long as this judge still complains."""
+    if plan.restore and judge in run(story_of(replace(plan, restore=None)), plan.setup, plan.seed).complaints:
+        plan = replace(plan, restore=None)
     if plan.depositions and judge in run(story_of(replace(plan, depositions=())), plan.setup, plan.seed).complaints:
         plan = replace(plan, depositions=())
     for drill in plan.drills:
