@@ -34,6 +34,7 @@ WWN = 0x5000C50015EA71AC
 NAME = f"wwn-0x{WWN:016x}"
 HOSTILE_SERIAL = "OWN\x1b[2J\n\"',\u202e"  # what a disk may say of itself; a serial has at most 36 bytes in QEMU
 BOOTS = "/var/lib/enforcer/boots.json"
+_COUNTS = "/var/lib/enforcer/boot-counts.json"
 EXPORT = "export"  # mount tag of a directory of the host that every node can mount: 9p, a source without a device
 
 PATIENCE = 'wait    = "12s"\n'  # of the rule that lets callers wait for the xfs LUN
@@ -278,6 +279,9 @@ class Cluster:
         node.put("/run/policy.d/10-san.toml", self.policy, 0o644)
         if node.name in self._boots:
             node.put(BOOTS, self._boots[node.name], 0o600)
+            # A guest has no disk, and cannot be read after a power cut. A disk would have each boot's last count.
+            counts = {each["boot_id"]: sys.maxsize for each in json.loads(self._boots[node.name])["boots"]}
+            node.put(_COUNTS, json.dumps({"version": 1, "counts": counts}), 0o600)
         for program, part in ("enforcerd", "daemon"), ("keeper", "keeper"), ("revoker", "revoker"):
             node.put(
                 f"/run/start-{program}",
