@@ -191,6 +191,9 @@ class Watch:
                 return None
             if report.held_by(entry.key):
                 return Standing.SOUND
+        unreserved = entry is None and report is not None and not any(map(report.held_by, member.own_keys(report)))
+        if unreserved and self._reservations.awaits_scan(member.lun):
+            return None  # a daemon may have ended between a grant and its reservation; the scan tells of any use
         remembered = entry or replace(member.newcomer(), key=0)
         try:
             if report is not None:
