@@ -30,7 +30,6 @@ class MultipathMap:
     """A ``Way``. It is found by its uuid, because another map may get its number."""
 
     kind = Kind.TABLE
-    _prefix = "mpath-"
 
     def __init__(self, name: str, controls: Controls) -> None:
         self.name, self._controls = name, controls
@@ -40,7 +39,7 @@ class MultipathMap:
     def _look(self) -> str:
         if not self._uuid:
             uuid = text_of(self._controls.root / "sys/block" / self.name / "dm/uuid") or ""
-            self._uuid = uuid if uuid.startswith(self._prefix) else ""
+            self._uuid = uuid if uuid.startswith("mpath-") else ""
         return self._uuid
 
     def addresses(self) -> list[str]:
@@ -81,15 +80,3 @@ class MultipathMap:
         request = bytearray(HEADER.pack(4, 0, 0, size, HEADER.size, targets, 0, flags, event, 0, 0, b"", uuid) + data)
         self._controls.mapper(command, request)
         return request
-
-
-class VolumeMap(MultipathMap):
-    """The map of a logical volume, which enforcerd cuts after a takeover. Its group has the table to come back with."""
-
-    _prefix = "LVM-"
-
-    def addresses(self) -> list[str]:
-        return []
-
-    def sever(self) -> bool:
-        return bool(self._look()) and super().sever()

@@ -18,14 +18,17 @@ from pathlib import Path
 from enforcer.linux.late_writes import LateWrites
 from enforcer.lost import nvme, removals
 from enforcer.lost.removals import Kind, Removal
+from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import Device, DevNum
-from enforcer.model.volumes import volume_name
-from enforcer.storage import read_only
+from enforcer.storage import dmtable, read_only
 from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.lvm import tables
+from enforcer.storage.stack import read_layer
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.reservations.lun_ports import LunPorts, why
 
 log = logging.getLogger(__name__)
+_STOP_S = 20.0  # then it goes on behind the others
 
 
 class RawUsers:
@@ -41,6 +44,7 @@ class RawUsers:
         cut: Callable[[str, Device], None] | None = None,
     ) -> None:
         self._cut = cut or self._sever
+        self._fail = cut or self._load_error_table
         self._devices = devices
         self._disks = disks
         self._run_dir = run_dir
@@ -77,7 +81,7 @@ class RawUsers:
 
     async def fail_volume(self, volume: Device) -> bool:
         """Give a logical volume an error table, which ``idle_maps.py`` replaces after its last use. False if not."""
-        return not await _attempt(self._cut, volume.resources[0].lun, volume)
+        return not await _attempt(self._fail, volume.resources[0].lun, volume)
 
     async def forbid_writes(self, device: Device) -> bool:
         """Make a device read-only until its last use has ended. False if that fails."""
@@ -96,20 +100,22 @@ class RawUsers:
 
     def _sever(self, lun: str, device: Device) -> None:
         from enforcer.revoker.controls import Controls  # most daemons never need them
-        from enforcer.revoker.maps import VolumeMap
         from enforcer.revoker.ways import way_of
 
-        controls = Controls(self._disks.root)
-        way = (
-            VolumeMap(device.name, controls)
-            if volume_name(device)
-            else way_of(device.name, controls, lambda job: job())
-        )
-        with contextlib.closing(way):
+        with contextlib.closing(way_of(device.name, Controls(self._disks.root), lambda job: job())) as way:
             for address in way.addresses():
                 self._note(Removal(device.name, way.kind, address, (lun,), evicted=True))
             if not way.sever():
                 raise OSError("it is still there")
+
+    def _load_error_table(self, _lun: str, volume: Device) -> None:
+        """The table names the same disks, so the map keeps its resources and its rule."""
+        layer = read_layer(self._disks.root, volume.dev)
+        stretches = tables.stretches(dmtable.targets_of(self._disks, volume.dev))
+        if not (stretches and layer.dm_uuid.startswith("LVM-")):
+            raise OSError("it is no plain map of LVM")
+        table = dmtable.DmTable(layer.dm_name, layer.dm_uuid, volume.dev, tables.error_targets(stretches))
+        dmtable.replace_table(self._disks, table, read_only=dmtable.state_of(self._disks, volume.dev).read_only)
 
     def _note(self, removal: Removal) -> None:
         """Write down how to bring a device back. A full /run must not keep its uses going."""
@@ -125,7 +131,8 @@ class RawUsers:
 async def _attempt(stop: Callable[[str, Device], None], lun: str, device: Device) -> str:
     """Run one way to stop a device in a thread. Returns why it has failed, or ""."""
     try:
-        await asyncio.to_thread(stop, lun, device)
-    except OSError as error:
+        async with asyncio.timeout(_STOP_S):
+            await asyncio.to_thread(stop, lun, device)
+    except (OSError, EnforcerError) as error:
         return why(error)
     return ""
