@@ -65,8 +65,11 @@ class LeaseNotes:
 
     def put_harmless(self, lun: str, token: int) -> None:
         """Note that all leases on a LUN have outlasted the grant with this token."""
-        if self.on(lun) and token > self.harmless_token(lun):
-            self._harmless[lun] = token
+        if token <= self._harmless.get(lun, 0) or not self.on(lun):
+            return
+        is_news = token > self.harmless_token(lun)  # mostly the last grant is that of a noted lease
+        self._harmless[lun] = token
+        if is_news:
             self._append({"lun": lun, "harmless": token})
 
     def catch_up(self) -> None:

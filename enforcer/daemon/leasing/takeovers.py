@@ -59,8 +59,7 @@ class Takeovers:
         self._is_evicted, self._eviction_s = is_evicted, eviction_s
         self._held: Mapping[ResourceId, Held] = {}
         self._unconfirmed = set(notes.leases)  # the store has not shown these to this daemon, or shows them no more
-        self._grants: Mapping[str, tuple[str, int]] = {}  # as the round before has read them
-        self._heeded_grants: Mapping[str, tuple[str, int]] = {}
+        self._last_tokens: dict[str, int] = {}  # of the LUNs with a note, as the round before has read them
         self._set_backs = 0
         self._found_s: dict[ResourceId, float] = {}  # when a reserved lease was found to be taken, by the loop's clock
         self._going_on: dict[ResourceId, str] = {}  # the devices whose uses could not be stopped
@@ -101,12 +100,10 @@ class Takeovers:
         ``grants``: the last of each LUN. The round has read them after the leases, so they count only in the next one.
         """
         self._heed_set_back()
-        earlier, self._grants = self._grants, grants
-        if earlier != self._heeded_grants:
-            self._heeded_grants = earlier
-            unsure = {resource.lun for resource in self._unconfirmed}
-            for lun in earlier.keys() - unsure:
-                self._notes.put_harmless(lun, earlier[lun][1])
+        luns = {resource.lun for resource in self._notes.leases}
+        earlier, self._last_tokens = self._last_tokens, {lun: grants[lun][1] for lun in luns & grants.keys()}
+        for lun in earlier.keys() - {resource.lun for resource in self._unconfirmed}:
+            self._notes.put_harmless(lun, earlier[lun])
         if self._set_backs:
             for resource in self._notes.leases.keys() - self._unconfirmed:
                 self._notes.put(resource, replace(self._notes.leases[resource], doubted=False))
@@ -140,7 +137,7 @@ class Takeovers:
 
     def _heed_set_back(self) -> None:
         if self._set_backs != self._state.set_backs:
-            self._set_backs, self._grants = self._state.set_backs, {}
+            self._set_backs, self._last_tokens = self._state.set_backs, {}
             for resource, note in list(self._notes.leases.items()):
                 self._notes.put(resource, replace(note, doubted=True))
 
@@ -194,7 +191,7 @@ class Takeovers:
             return
         lost = {device.dev: device for each in due for device in self._under(each)}
         others = (each for each in (*self._held, *notes) if not (each in notes and notes[each].taken))
-        going_on = await self._stopper.stop(lost.values(), {resource.lun for resource in others})
+        going_on = await self._stopper.stop(lost.values(), {each.lun for each in others}, "a lease was taken over")
         for resource in (each for each in due if each in notes and notes[each].taken):
             before = self._going_on.pop(resource, "")
             if names := ", ".join(device.name for device in going_on if any(map(resource.meets, device.resources))):

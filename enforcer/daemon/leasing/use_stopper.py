@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Stops the uses of leases that were taken over, and no other use of their LUNs.
+"""Stops the uses of devices that another node may write to now, and no other use of their LUNs.
 
 The means are those of an eviction. But here the storage refuses nothing, and a filesystem writes a little even at its
 shutdown and its umount. So the way to the disk goes first, if it can.
@@ -38,10 +38,10 @@ class UseStopper:
         known = self._devices.known.get(dev)
         return any(self._uses.writing(dev)) or bool(known and known.device.in_use)
 
-    async def stop(self, lost: Collection[Device], leased_luns: Collection[str]) -> list[Device]:
+    async def stop(self, lost: Collection[Device], leased_luns: Collection[str], why: str) -> list[Device]:
         """Stop the uses of these devices, and return the devices whose uses go on. Raises nothing.
 
-        ``leased_luns`` have other leases of this node, under which a use may be about to begin.
+        ``leased_luns`` have other leases of this node, under which a use may be about to begin. ``why`` is logged.
         """
         numbers = {device.dev for device in lost}
         used = [device for device in lost if self.is_used(device.dev)]
@@ -50,10 +50,10 @@ class UseStopper:
         for lun in luns:
             if lun not in leased_luns and not self._has_other_use(lun, numbers):
                 names, is_complete = await self._raw_users.cut_lun(lun)
-                self._tell(names, f"the lease of {lun} was taken over")
+                self._tell(names, why)
                 cut.update([lun] if is_complete else [])
         left = [device for device in used if not cut.issuperset(resource.lun for resource in device.resources)]
-        failing = await self._fail_volumes(left, numbers)
+        failing = await self._fail_volumes(left, numbers, why)
         left = [device for device in left if failing.isdisjoint((device.dev, *device.below))]
         shut_down = await shut_down_in_time(self._shut_down, [device.dev for device in used])
         return await self._forbid_writes(left, shut_down)
@@ -69,7 +69,7 @@ class UseStopper:
                 return True
         return False
 
-    async def _fail_volumes(self, used: Collection[Device], lost: Collection[DevNum]) -> set[DevNum]:
+    async def _fail_volumes(self, used: Collection[Device], lost: Collection[DevNum], why: str) -> set[DevNum]:
         """Give the logical volumes among and below these devices an error table, and return those that have it."""
         known, failing = self._devices.known, set[DevNum]()
         stacks = {dev for device in used for dev in (device.dev, *device.below) if dev in lost and dev in known}
@@ -79,7 +79,7 @@ class UseStopper:
                 failing.add(volume.dev)
             elif await self._raw_users.fail_volume(volume):
                 failing.add(volume.dev)
-                self._tell([volume.name], f"the lease of {volume.resources[0]} was taken over")
+                self._tell([volume.name], why)
         return failing
 
     async def _forbid_writes(self, used: Collection[Device], shut_down: Collection[DevNum]) -> list[Device]:
