@@ -29,6 +29,7 @@ from enforcer.cluster.rosters import HasRosters
 from enforcer.cluster.store import (
     CanBeFull,
     FindsUses,
+    ForgetsGrants,
     HasPaths,
     HearsOfUses,
     Joins,
@@ -250,6 +251,13 @@ async def a_search_finds_the_uses_of_other_nodes(c: Cluster, _place: Path) -> No
     assert not await two.store.has_unleased_uses(["b"]) and not await one.store.has_unleased_uses(["a"])
 
 
+async def a_fenced_boot_is_deposed(c: Cluster, _place: Path) -> None:
+    one, two = await pair(c)
+    assert not await one.store.is_deposed()
+    await two.store.fence_confirm("node-1", one.holder.boot_id, "the test", force=True)
+    assert await one.store.is_deposed() and not await two.store.is_deposed()
+
+
 async def a_store_with_room_is_not_full(c: Cluster, _place: Path) -> None:
     """test_etcd_full.py has a store that is."""
     node = await c.boot("node-1")
@@ -274,6 +282,7 @@ ABILITIES = {
     TellsUses: ("Includes uses", a_look_has_the_uses),
     TellsNearby: ("Tells a quiet node", a_near_look_leaves_out_other_disks),
     FindsUses: ("Searches the uses", a_search_finds_the_uses_of_other_nodes),
+    ForgetsGrants: ("Keeps no trace of a grant", a_fenced_boot_is_deposed),
     TellsAbsences: ("Leaves a deleted node out", a_silent_node_without_its_node_object_is_no_peer),
     HearsOfUses: ("Hears when", others_see_that_a_lease_is_used),
 }
