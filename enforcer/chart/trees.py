@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import os
 import shutil
 import tempfile
@@ -13,6 +12,7 @@ from pathlib import Path
 from enforcer.chart import places
 from enforcer.install.node import Root
 from enforcer.linux import atomic_file
+from enforcer.linux.syncfs import syncfs
 
 
 class Trees:
@@ -104,11 +104,9 @@ def _copy(source: Path, target: Path) -> None:
 
 
 def _flush(directory: Path) -> None:
-    """Write out this filesystem alone. sync(2) would also wait for a volume that hangs."""
+    """Write out this filesystem alone."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        if ctypes.CDLL(None, use_errno=True).syncfs(descriptor):
-            number = ctypes.get_errno()
-            raise OSError(number, os.strerror(number), str(directory))
+        syncfs(descriptor, directory)
     finally:
         os.close(descriptor)

@@ -48,6 +48,7 @@ from enforcer.daemon.judging.selftest_verb import SelftestVerb
 from enforcer.daemon.kubernetes import wiring as kubernetes_wiring
 from enforcer.daemon.leasing import wiring as leasing_wiring
 from enforcer.daemon.leasing._disk_leases import DiskLeases
+from enforcer.daemon.leftovers import wiring as leftovers_wiring
 from enforcer.daemon.lvm import wiring as lvm_wiring
 from enforcer.daemon.mounted import wiring as mounted_wiring
 from enforcer.daemon.named import wiring as named_wiring
@@ -206,6 +207,7 @@ async def put_together(
         leasing.peer_uses,
     )
     report = health_wiring.make_report(base, core, sections, accept, findings)
+    leftovers = leftovers_wiring.wire(base, core, leasing.stopper)
     rounds = rounds_wiring.wire(
         base,
         core,
@@ -220,6 +222,7 @@ async def put_together(
         homes.entries,
         claimant,
         comparer,
+        is_shut_down=leftovers.is_shut_down,
     )
     queries = stack.enter_context(queries_wiring.wired(base, core, rounds.conflicts, report.unasked, mounted.places))
     features: Feature = together(
@@ -233,6 +236,7 @@ async def put_together(
     features = together(features, health_wiring.wire_store_room(base.store))
     features = together(features, Feature(findings=(lambda: cib.found, *([comparer.findings] if comparer else []))))
     features = together(features, standby_wiring.wire(base, core, outdated.watch, lvm.volumes, accept))
+    features = together(features, leftovers)
     features = together(features, Feature(status=(pending.status,), loops=(files.run,)))
 
     # The parts that stand in front of all features.

@@ -45,12 +45,28 @@ def shut_down(dev: str, path: str) -> bool:
 
     May hang with the disk. Raises OSError for what the filesystem says.
     """
+    with _opened(dev, path) as descriptor:
+        if descriptor is not None:
+            fcntl.ioctl(descriptor, SHUTDOWN, struct.pack("I", NOLOGFLUSH))
+    return descriptor is not None
+
+
+def sync(dev: str, path: str) -> bool:
+    """Write the filesystem at ``path`` out if it is the one on ``dev``; False if it is not. Raises OSError."""
+    from enforcer.linux.syncfs import syncfs  # the revoker needs no ctypes
+
+    with _opened(dev, path) as descriptor:
+        if descriptor is not None:
+            syncfs(descriptor, path)
+    return descriptor is not None
+
+
+@contextlib.contextmanager
+def _opened(dev: str, path: str) -> Iterator[int | None]:
+    """Open a directory. None if another filesystem is mounted over that of ``dev``."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NONBLOCK | os.O_CLOEXEC)
     try:
         found = os.fstat(descriptor).st_dev
-        if f"{os.major(found)}:{os.minor(found)}" != dev:
-            return False  # another filesystem is mounted over it
-        fcntl.ioctl(descriptor, SHUTDOWN, struct.pack("I", NOLOGFLUSH))
+        yield descriptor if f"{os.major(found)}:{os.minor(found)}" == dev else None
     finally:
         os.close(descriptor)
-    return True

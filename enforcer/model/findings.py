@@ -68,6 +68,11 @@ CODES: dict[str, Code] = {
         "a lease was taken over while its disk was in use here",
         "umount or end the stopped uses; reboot this node if it was fenced; check the filesystem on its new holder",
     ),
+    "leftover-stopped": _critical(
+        Verdict.AT_RISK,
+        "a filesystem had outlived its stop when Pacemaker left",
+        "end what still has it, before Pacemaker starts here again; to see that: enforcer uses",
+    ),
     "stranded": _warning(
         Verdict.BUT,
         "a node that is gone has stranded leases",

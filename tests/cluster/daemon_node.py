@@ -14,12 +14,14 @@ import os
 import socket
 import struct
 import sys
+from functools import partial
 from pathlib import Path
 
 MACHINE = Path("/run/machine")  # each node has its own /run
 SETTINGS = "/run/enforcer.toml"
 GATE = "/run/gate.sock"
 COUNT_S = 0.3
+UMOUNT_S = 0.03
 
 
 def lun_name(index: int) -> str:
@@ -64,6 +66,19 @@ class Kernel:
             if dev in before:
                 self.gate.tell(abi.EventKind.USE_END, dev)
 
+    async def tell_umounts(self) -> None:
+        """Tell of each mount that leaves the node's own namespace. Its filesystem may stay."""
+        from enforcer.kernel import abi
+
+        before = set()
+        while True:
+            now = {line.split()[2] for line in Path("/proc/self/mountinfo").read_text().splitlines()}
+            for dev in (dev for dev in self._devices if str(dev) in before - now):
+                self.count()
+                self.gate.tell(abi.EventKind.UMOUNT, dev)
+            before = now
+            await asyncio.sleep(UMOUNT_S)
+
     async def answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         from enforcer.kernel import abi
         from enforcer.model.clock import boot_ns
@@ -87,6 +102,10 @@ class Kernel:
         writer.close()
 
 
+def no_cut(_lun: str, device) -> None:
+    raise OSError(f"{device.name} is really a loop device")
+
+
 async def daemon(devices: list[str]) -> None:
     import logging
     import signal
@@ -95,6 +114,7 @@ async def daemon(devices: list[str]) -> None:
     from enforcer.daemon.assembly import put_together
     from enforcer.daemon.core import Start
     from enforcer.daemon.tasks import Tasks
+    from enforcer.workflow.disks.shutdowns import shut_down_mounts
     from tools.rig.disks import Disks
     from tools.rig.uevents import Uevents
 
@@ -103,10 +123,19 @@ async def daemon(devices: list[str]) -> None:
     kernel, ended = Kernel(devices), asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, ended.set)
     kernel.count()
-    start = Start(settings.load(), pinned=False, root=MACHINE, disks=Disks(MACHINE), uevents=Uevents())
+    start = Start(
+        settings.load(),
+        pinned=False,
+        root=MACHINE,
+        disks=Disks(MACHINE),
+        uevents=Uevents(),
+        shut_down=partial(shut_down_mounts, Path("/")),
+        cut=no_cut,
+    )
     async with contextlib.AsyncExitStack() as stack:
         await put_together(start, kernel.gate.in_force(), Tasks(), stack)
         stack.callback((await asyncio.start_unix_server(kernel.answer, GATE)).close)
+        stack.callback(asyncio.create_task(kernel.tell_umounts()).cancel)
         Path("/run/daemon.pid").write_text(str(os.getpid()))
         while not ended.is_set():
             await asyncio.sleep(COUNT_S)

@@ -76,8 +76,10 @@ class GatedLab(Lab):
 
     def records(self, node: Node, effect: str = "refuse") -> list[dict[str, Any]]:
         """List the records of the audit log that have this effect."""
-        lines = node.run("cat", "/run/log/audit.jsonl").splitlines()
-        return [each for each in map(json.loads, lines) if each.get("effect") == effect]
+        return [each for each in self.all_records(node) if each.get("effect") == effect]
+
+    def all_records(self, node: Node) -> list[dict[str, Any]]:
+        return [*map(json.loads, node.run("cat", "/run/log/audit.jsonl").splitlines())]
 
     def put(self, node: Node, path: str, text: str) -> None:
         node.run("sh", "-c", 'printf %s "$1" > "$2"', "sh", text, path)

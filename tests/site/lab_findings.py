@@ -56,6 +56,10 @@ FAULTS = (
 WORDED = (
     ("two-writers", f"IN USE ON TWO NODES: the system of node-2 lives on {LUN}, and it is leased here"),
     ("taken-over", f"{LUN}: its lease was taken over, so its uses here are stopped"),
+    (
+        "leftover-stopped",
+        "sdb has outlived the stop of fs_db, and Pacemaker leaves this node, so it is synced and shut down",
+    ),
     ("disks-alike", "vdb is in use here, and so is a disk with the same content on node-2"),
     ("disk-nameless", "vdb has neither an identity nor a UUID, so it is open, even if another node has it too"),
     (

@@ -20,9 +20,10 @@ from enforcer.linux import run_async
 from enforcer.model.resource import ResourceId
 
 PLACES = "/usr/sbin:/usr/bin:/sbin:/bin"
-_COMMAND = ("attrd_updater", "--private", "--name", "enforcer-uses")  # the units' script "start" has it too
+_COMMAND = ("attrd_updater", "--private", "--name")
+_NAME = "enforcer-uses"  # the units' script "start" has it too
 #: A shell command. Without the socket of pacemaker-attrd, the program would try again for seconds.
-WITHDRAW = f"! grep -q '[@/]attrd' /proc/net/unix || exec timeout 5 {' '.join(_COMMAND)} --delete"
+WITHDRAW = f"! grep -q '[@/]attrd' /proc/net/unix || exec timeout 5 {' '.join(_COMMAND)} {_NAME} --delete"
 _MOST_BYTES = 16 << 20
 _LINE = re.compile(r'^name="[^"]*" host="([^"]+)" value="([^"]*)" *$', re.MULTILINE)  # the same in 2.0.3 to 3.0.2
 _VALUE = re.compile(r"1:[0-9a-f]+:([!-~]*)")
@@ -46,7 +47,8 @@ def decode(value: str) -> frozenset[ResourceId] | None:
 class Attribute:
     """Runs ``attrd_updater``. No method raises for Pacemaker's sake."""
 
-    def __init__(self, places: str = PLACES) -> None:
+    def __init__(self, places: str = PLACES, *, name: str = _NAME) -> None:
+        self._name = name
         self.env = {"PATH": places, "LC_ALL": "C"}
 
     async def values(self, limit_s: float) -> dict[str, str]:
@@ -58,14 +60,16 @@ class Attribute:
         told = {node: decode(value) for node, value in (await self.values(limit_s)).items()}
         return {node: uses for node, uses in told.items() if uses is not None}
 
-    async def update(self, value: str, limit_s: float) -> None:
-        """Send this node's value."""
-        await self._run(limit_s, "--update", value)
+    async def update(self, value: str, limit_s: float, *, node: str = "") -> None:
+        """Send the value of this node, or of the one named. An empty one deletes it."""
+        await self._run(
+            limit_s, *(("--update", value) if value else ("--delete",)), *(("--node", node) if node else ())
+        )
 
     async def _run(self, limit_s: float, *words: str) -> str:
         with suppress(OSError, run_async.TooMuchOutput):  # TimeoutError is an OSError
             _, said = await run_async.run(
-                (*_COMMAND, *words), limit_s, keep=_MOST_BYTES, most=_MOST_BYTES, env=self.env
+                (*_COMMAND, self._name, *words), limit_s, keep=_MOST_BYTES, most=_MOST_BYTES, env=self.env
             )
             return said.decode(errors="replace")
         return ""

@@ -19,6 +19,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 
+from enforcer.cluster.manager import leftover_notes, leftovers
 from enforcer.cluster.manager import pacemaker_rules as rules
 from enforcer.cluster.manager._node_uses import Attribute
 from enforcer.cluster.manager._published_uses import MayBeOver, PublishedUses
@@ -82,6 +83,7 @@ class PacemakerView:
         self._last: Look | None = None
         self._of_starts: dict[tuple[int, Caller], tuple[float, Look]] = {}  # by agent, with the time of the look
         self._published = PublishedUses(Attribute(PLACES))
+        self._leftovers = leftover_notes.LeftoverWait(Attribute(PLACES, name=leftover_notes.NAME))
         self._locate, self._lease_store, self._group_of = locate, lease_store, group_of
         self._corosync, self._power_agents = Corosync(changed), tuple(power_agents)
         self._devices_before: FenceDevices | None = None  # when fencings were told the last time
@@ -173,6 +175,7 @@ class PacemakerView:
         opinion = rules.decide(picture, use)
         if not self._lease_store:
             opinion = await self._published.added_to(opinion, picture, use)
+            opinion = await self._leftovers.added_to(opinion, picture, use)
         return replace(opinion, members=members)
 
     async def _with_group(self, use: Use, configuration: Configuration) -> Use:
@@ -187,6 +190,21 @@ class PacemakerView:
             said = f"cannot check whether {use.dev} belongs to a volume group of Pacemaker: {why}"
             raise StoreUnavailable(said, hint="pvs -o pv_name,vg_name") from None
         return replace(use, aliases=(*use.aliases, f"vg:{group}")) if group else use
+
+    async def filesystems(self) -> leftovers.Filesystems | None:
+        """Look at the resources with a filesystem. None if Pacemaker does not answer."""
+        try:
+            await self._look()
+        except StoreUnavailable:
+            return None
+        return await self.last_filesystems()
+
+    async def last_filesystems(self) -> leftovers.Filesystems | None:
+        """Tell the same by the last look that got an answer."""
+        if self._last is None:
+            return None
+        picture = Picture(*self._last[:3], self._locate, self._lease_store)
+        return await asyncio.to_thread(leftovers.filesystems, picture)
 
     async def fencings(self) -> tuple[Fencing, ...]:
         _, state, _, devices = await self._look(request_clock.left_s())

@@ -57,6 +57,7 @@ class Leasing(Feature):
     core: Core
     promises: Promises
     news: LeaseNews
+    stopper: UseStopper
     writers: UnleasedWriters | None = None
     peer_uses: PeerUses | None = None
 
@@ -106,12 +107,13 @@ def wire(
     raw_users = RawUsers(devices, disks, base.run_dir, uses.writers, notice, base.start.cut)
     shut_down = base.start.shut_down or partial(shut_down_mounts, disks.root)
     deadlines = base.settings.store.deadlines()
+    stopper = UseStopper(devices, uses, disks, raw_users, shut_down, notice)
     takeovers = Takeovers(
         client,
         base.store_state,
         devices,
         LeaseNotes(base.run_dir / "leases.jsonl", me.boot_id),
-        UseStopper(devices, uses, disks, raw_users, shut_down, notice),
+        stopper,
         notice,
         is_evicted=reservations.deposed,
         eviction_s=deadlines.renew_s + ROUND_S,
@@ -161,6 +163,7 @@ def wire(
         ),
         promises=promises,
         news=news,
+        stopper=stopper,
         writers=writers,
         peer_uses=peer_uses,
         status=(

@@ -36,6 +36,7 @@ class OwnUses:
         *,
         uncovered: Callable[[], Collection[DevNum] | None],
         deposed: Callable[[str], bool],
+        is_shut_down: Callable[[DevNum], bool],
         root: Path,
         run_dir: Path,
         store_device: str,
@@ -48,6 +49,7 @@ class OwnUses:
         self._leases = leases
         self._uncovered = uncovered
         self._deposed = deposed
+        self._is_shut_down = is_shut_down
         self._root = root
         self._run_dir = run_dir
         self._most_bytes = most_bytes
@@ -143,7 +145,7 @@ class OwnUses:
                 return False
             if devices.uses.older.is_closed(dev) or self._is_only_mapped(device) or devices.table.of_metadata(device):
                 return False
-            if self._is_cut(device):
+            if self._is_cut(device) or self._is_shut_down(dev):
                 return False
         return not is_read_only(self._root, dev)
 

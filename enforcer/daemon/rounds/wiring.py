@@ -28,6 +28,7 @@ from enforcer.daemon.rounds.reconcile import Reconciler
 from enforcer.daemon.rounds.store_rebuild import StoreRebuild
 from enforcer.model.disk_facts import FEW_USES_BYTES
 from enforcer.model.lease import NodeRecord
+from enforcer.model.resource import DevNum
 from enforcer.settings import StoreKind, ViewKind
 from enforcer.workflow.leasing._peer_uses import PeerUses
 from enforcer.workflow.leasing.conflicts import Conflicts
@@ -60,6 +61,8 @@ def wire(
     homes: Callable[[], frozenset[str]] = frozenset,
     claimant: Claimant | None = None,
     comparer: Comparer | None = None,
+    *,
+    is_shut_down: Callable[[DevNum], bool],
 ) -> Rounds:
     me, store, notice = base.me, base.store, base.recorder.notice
     devices, leases = core.devices, core.leases
@@ -73,6 +76,7 @@ def wire(
         leases,
         uncovered=lambda: covered.uncovered,
         deposed=core.reservations.deposed,
+        is_shut_down=is_shut_down,
         root=base.disks.root,
         run_dir=base.run_dir,
         store_device=base.settings.store.device,

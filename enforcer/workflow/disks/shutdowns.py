@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 from collections.abc import Callable
 from pathlib import Path
 
@@ -26,6 +27,17 @@ def shut_down_mounts(root: Path, devices: list[DevNum], done: Callable[[DevNum],
         with contextlib.suppress(OSError):
             if filesystems.shut_down(dev, path):
                 done(by_number[dev])
+
+
+def sync_mounts(root: Path, devices: list[DevNum]) -> None:
+    """Write out the filesystems on these devices. Only sync(2) reaches a btrfs, or one after ``umount -l``."""
+    left = set(map(str, devices))
+    for dev, path in filesystems.reachable(tuple(left), root):
+        with contextlib.suppress(OSError):
+            if dev in left and filesystems.sync(dev, path):
+                left.remove(dev)
+    if left:
+        os.sync()
 
 
 async def shut_down_in_time(shut_down: ShutDown, devices: list[DevNum]) -> set[DevNum]:
