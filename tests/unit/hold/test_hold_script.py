@@ -227,3 +227,10 @@ def test_systemd_starts_the_script_through_a_shell(host):
     (host.root / "usr/bin/systemd-run").chmod(0o755)
     words = host.script("arrived", DEVNAME="/dev/sda", ENFORCER_HOLD="hold", ENFORCER_ON_DISK="1").split()
     assert words[words.index("volumes") - 2] == "/bin/sh"
+
+
+def test_a_member_with_neither_an_identity_nor_a_uuid_is_not_held(host):
+    """No list could ever call it local."""
+    host.plain("vda", "254:0")
+    host.label("vda", b"", "isw_raid_member", "")
+    assert listed(host, Listing(unseen=("yes",))).verdicts("vda") == "free"
