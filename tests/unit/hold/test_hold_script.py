@@ -211,7 +211,7 @@ def test_on_a_disk_without_an_identity_only_an_unknown_stack_is_held(host, layer
     host.label(member, b"", "ext4", "1234")
     assert host.verdicts(member) == "free"
     host.mirror(member)
-    assert host.event(member).items() >= {"HOLD": "hold", "NEW": "1"}.items()
+    assert host.event(member).items() >= {"HOLD": "hold", "NEW": "keyless"}.items()
     for entries in (Listing(unseen=("yes",), private=(str(ARRAY),)), Listing()):
         assert listed(host, entries).verdicts(member) == "free"
 
@@ -234,3 +234,20 @@ def test_a_member_with_neither_an_identity_nor_a_uuid_is_not_held(host):
     host.plain("vda", "254:0")
     host.label("vda", b"", "isw_raid_member", "")
     assert listed(host, Listing(unseen=("yes",))).verdicts("vda") == "free"
+
+
+@pytest.mark.parametrize(("disk", "starts"), [("vda", True), ("sda", False)])
+def test_the_volume_of_var_starts_on_a_disk_without_an_identity_whose_group_has_new_uuids(host, disk, starts):
+    """virt-sysprep changes them. Only the daemon could free the disk, and it needs /var."""
+    host.plain("vda", "254:0")
+    host.disk("sda")
+    host.group(disk)
+    var = "/dev/mapper/vg-var"
+    listed(host, Listing(unseen=("yes",), known=(var,))).has({NEEDED: f"{var}\n"})
+    host.has({"usr/bin/lvm": '#!/bin/sh\necho "$@"\n'})
+    host.has({"usr/bin/systemd-run": '#!/bin/sh\nuntil [ "$1" = /bin/sh ]; do shift; done\nexec "$@"\n'})
+    for name in ("lvm", "systemd-run"):
+        (host.root / "usr/bin" / name).chmod(0o755)
+    judged = {f"ENFORCER_{name}": value for name, value in host.event(disk).items()}
+    assert judged["ENFORCER_HOLD"] == "hold"
+    assert (f'lv_dm_path="{var}"' in host.script("arrived", DEVNAME=f"/dev/{disk}", **judged)) == starts
