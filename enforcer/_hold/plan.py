@@ -12,13 +12,14 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any, NamedTuple
 
 from enforcer._hold import masks, udev
-from enforcer._hold.listing import Listing, Place, Verdict, dashed, pattern
+from enforcer._hold.listing import LIST, Listing, Place, Verdict, dashed, parse, pattern
 from enforcer._hold.members import Kind
 from enforcer._hold.survey import Stack, Survey, as_device
 from enforcer._next_boot.layers import VOLUME
+from enforcer.linux.distribution import text_of
 from enforcer.model.disk_content import is_content_name
 from enforcer.model.resource import Device, DevNum, ResourceId
-from enforcer.policy.engine import Facts
+from enforcer.policy.engine import Facts, guards
 from enforcer.policy.rules import can_refuse
 from enforcer.storage import sysfs
 from enforcer.storage.pools import md
@@ -114,7 +115,8 @@ class Plan:
         disks = {key: disk for key, disk in sorted(disks.items()) if disk.entries.rules and key not in forgotten}
         self.memory = Memory(disks, dict(sorted(own.items())))
         of_disks = (disk.entries for disk in disks.values())
-        self.listing = joined([system, *of_disks, *of_stacks, self._private_without_key(), self._masks])
+        self._without_key, private = self._judge_without_key()
+        self.listing = joined([system, *of_disks, *of_stacks, private, self._masks])
 
     def is_free(self, dev: DevNum) -> bool | None:
         """Tell whether udev starts what lies on a device. Returns None until the daemon can judge its disks."""
@@ -124,7 +126,7 @@ class Plan:
         places = [survey.place(each) for each in (dev, *survey.devices[dev].device.below)]
         if survey.devices[dev].facts.uncompared or any(_whole(place.disk) in self.unproven for place in places):
             return None
-        return all(self.listing.verdict(place) is FREE for place in places)
+        return self._without_key.get(dev, True) and all(self.listing.verdict(place) is FREE for place in places)
 
     def _key(self, dev: DevNum) -> str:
         """Name the memory of a device's disk. The script knows no content name, so only UUIDs hold such a disk."""
@@ -145,18 +147,38 @@ class Plan:
                 on_lun.setdefault(resource.lun, []).append(dev)
         for key, disk in disks.items():
             if self._masks.unseen and _is_free(disk):
-                records = (udev.record(survey.root, dev) for dev in on_lun.get(disk.lun, ()))
-                uuids = {pattern(each.properties.get("ID_FS_UUID_ENC", "")) for each in records} - {""}
+                uuids = {*map(self._uuid, on_lun.get(disk.lun, ()))} - {""}
                 disks[key] = _with(disk, Listing(private=tuple(sorted(uuids))), ())
 
-    def _private_without_key(self) -> Listing:
-        """List the members of stacks on the local disks that the script cannot name. It holds all others on those."""
+    def _judge_without_key(self) -> tuple[dict[DevNum, bool | None], Listing]:
+        """Tell which members of stacks are local on the disks that the script cannot name, and list those.
+
+        The script holds all others there. A member gets None until its disk is compared, unless it is listed already.
+        """
         survey = self._survey
-        keyless = {dev for dev, key in survey.keys.items() if not key} if self._masks.unseen else set()
-        above = (x for x, _ in survey.devices.values() if not keyless.isdisjoint((x.dev, *x.below)))
-        free = (x.dev for x in above if self._verdict(x) is FREE and udev.is_member(survey.root, x.dev))
-        uuids = {pattern(udev.record(survey.root, dev).properties.get("ID_FS_UUID_ENC", "")) for dev in free}
-        return Listing(private=tuple(sorted(uuids - {""})))
+        keyless = {dev for dev, key in survey.keys.items() if not key}
+        keyless |= {dev for dev, (x, _) in survey.devices.items() if x.problem and x.unidentified}  # as on SAS
+        if not (keyless and self._masks.unseen):
+            return {}, Listing()
+        before = {*parse(text_of(survey.root / LIST)).private}
+
+        def is_local(device: Device, facts: Facts) -> bool | None:
+            if device.dev in survey.exempt:
+                return True
+            if (guarding := guards(survey.policy, device, facts)).guarded and not guarding.audit:
+                return None if facts.may_prove_private else False
+            return None if self._awaits_claim(device) and self._uuid(device.dev) not in before else True
+
+        above = (dev for dev, (x, _) in survey.devices.items() if not keyless.isdisjoint((dev, *x.below)))
+        members = {dev: uuid for dev in above if udev.is_member(survey.root, dev) and (uuid := self._uuid(dev))}
+        judged = {dev: is_local(*survey.devices[dev]) for dev in members}
+        private = {uuid for dev, uuid in members.items() if judged[dev]}
+        if not all(udev.record(survey.root, dev).properties for dev in keyless):  # a boot starts the daemon beside udev
+            private |= before.difference(members.values())
+        return judged, Listing(private=tuple(sorted(private)))
+
+    def _uuid(self, dev: DevNum) -> str:
+        return pattern(udev.record(self._survey.root, dev).properties.get("ID_FS_UUID_ENC", ""))
 
     def _masked(self, key: str) -> Verdict | None:
         """Return the verdict that a disk gets without an entry of its own, or None if it would count as unseen."""

@@ -10,7 +10,7 @@ from lab_contents import SETTLE_S, attach, mount, only_defaults, shared
 from lab_site import TTL_S, ask, away, check, end, restart
 from test_contents_at_boot import boot_with, fence, forgive, visit
 
-from enforcer._hold import listing, switch
+from enforcer._hold import listing, switch, udev
 from enforcer._hold.listing import LIST, SCRIPT, Place, Verdict, dashed
 from enforcer._next_boot import note
 from enforcer.cluster.manager.pacemaker_configuration import STORED
@@ -205,16 +205,66 @@ def standby_with_pool(site):
     return two, lun, there
 
 
+def add_member(node, slot=1):
+    node.boot.kernel.machine.write(
+        f"run/udev/data/b254:{16 * slot}", f"E:ID_FS_TYPE=LVM2_member\nE:ID_FS_UUID_ENC={dashed(lvm_id('pv'))}\n"
+    )
+
+
+def is_called_local(node):
+    return dashed(lvm_id("pv")) in listing.parse((node.boot.host.root / LIST).read_text()).private
+
+
 def test_the_hold_calls_a_stack_local_only_until_its_disk_is_shared(hold):
     def story(site):
         (one, two), lun = site.nodes, Pool()
         boot_with_udev(two, {})
-        record = f"E:ID_FS_TYPE=LVM2_member\nE:ID_FS_UUID_ENC={dashed(lvm_id('pv'))}\n"
-        two.boot.kernel.machine.write("run/udev/data/b254:16", record)
+        add_member(two)
         for node, private in ((two, (dashed(lvm_id("pv")),)), (one, ())):
             attach(node, lun)
             sleep(2 * SETTLE_S)
             assert listing.parse((two.boot.host.root / LIST).read_text()).private == private
+
+    check(story)
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_a_new_stack_stays_held_until_its_disk_is_compared(hold, is_shared):
+    def story(site):
+        (one, two), lun = site.nodes, Pool()
+        boot_with_udev(two, {})
+        if is_shared:
+            assert mount(site, 0, attach(one, lun)).began
+        sleep(SETTLE_S)
+        event = two.boot.host.root / "sys/dev/block/254:16/uevent"
+        with away(two):
+            add_member(two)
+            attach(two, lun)
+            two.boot.kernel.machine.write(f"{udev.RUN}/new.254:16", "")
+            sleep(SETTLE_S)
+            ask(two, "status")
+            assert (is_called_local(two), event.exists() and event.read_text() == "add") == (False, False)
+        sleep(3 * SETTLE_S)
+        assert is_called_local(two) == (event.exists() and event.read_text() == "add") == (not is_shared)
+
+    check(story)
+
+
+def test_a_private_stack_stays_local_while_its_disk_is_read_slowly_after_a_boot(monkeypatch, hold):
+    def story(site):
+        two, lun = site.nodes[1], Pool()
+        boot_with_udev(two, {})
+        add_member(two)
+        attach(two, lun)
+        sleep(2 * SETTLE_S)
+        read_slowly(monkeypatch, two)
+        with away(two):
+            boot_with_udev(two, {2: lun})
+            add_member(two, 2)
+            for _ in range(2 * SETTLE_S):
+                sleep(1)
+                ask(two, "status")
+                assert is_called_local(two)
 
     check(story)
 

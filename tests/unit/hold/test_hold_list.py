@@ -317,3 +317,16 @@ def test_a_new_array_on_a_disk_without_an_identity_is_held_until_the_daemon_find
     assert node.verdicts("vda") == "hold"
     node.start().findings()
     assert (node.dirs["vda"] / "uevent").read_text() == "add" and node.verdicts("vda") == "free"
+
+
+@pytest.mark.parametrize(("is_system", "verdict"), [(True, "free"), (False, "hold")])
+def test_a_group_on_a_sas_disk_without_an_identity_starts_if_it_is_the_systems(node, is_system, verdict):
+    """VMware's controller "LSI Logic SAS" shows such disks. The gate refuses all but the system's."""
+    node.write(node.scsi("sda", "8:0", wire="end_device-0:0", size=SECTORS) / "device/state", "running\n")
+    node.write(node.dirs["sda"] / "uevent", "")
+    node.group("sda")
+    if is_system:
+        node.boots_from(node.activate("plain"))
+    assert node.hold().verdicts("sda") == verdict
+    node.findings()
+    assert not (node.dirs["sda"] / "uevent").read_text()  # udev would only hold it again
