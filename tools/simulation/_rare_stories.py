@@ -8,6 +8,7 @@ import contextlib
 from tools.simulation._quiet import QUIET_S, Attempt, settle
 from tools.simulation.conditions import Fault
 from tools.simulation.messages import REMAPPED, RESTORED
+from tools.simulation.play import begin
 from tools.simulation.scheduler import sleep, until
 from tools.simulation.site import Site
 from tools.simulation.steps import Step
@@ -35,6 +36,18 @@ def _path_returns_with_another_lun(site: Site) -> None:
         block.set_down(path, False)
         assert not Use(site, Step("mount")).worked(), "no new lease while a path leads elsewhere"
         path.astray = None
+
+
+@story(Setup("volumes", "reserve", ttl_s=12))
+def _killed_before_its_reservation(site: Site) -> None:
+    """The next daemon finds a lease that promises a reservation, and an open disk whose scan is slow."""
+    settle(site)
+    begin(site, Step("read", for_s=30))
+    begin(site, Step("slow-look", for_s=20, size_s=20))
+    begin(site, Step("kill-daemon", cue="roster"))
+    sleep(0.1)
+    Use(site, Step("mount")).worked()
+    sleep(30)
 
 
 @story(Setup(ttl_s=12, nodes=3))
