@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -77,5 +78,20 @@ def test_a_lease_that_is_only_missing_is_not_taken_over(cluster: Cluster, tmp_pa
             await one.store.release(frozenset({resource}), notes.leases[resource].token)
         await one.must_take("b/p4")
         assert await proven(one, notes) == set()
+
+    play(cluster, scenario)
+
+
+@pytest.mark.parametrize("cluster", ["etcd", "external", "sanlock"], indirect=True)
+def test_after_a_restore_a_later_grant_counts_only_for_a_fenced_boot(cluster: Cluster, tmp_path: Path) -> None:
+    async def scenario(c: Cluster) -> None:
+        (one, notes), two = await holder_of_all(c, tmp_path), await c.boot("node-2")
+        for resource in map(ResourceId, "ac"):
+            await one.store.release(frozenset({resource}), notes.leases[resource].token)
+            await two.must_take(str(resource))
+        notes.put(ResourceId("a"), replace(notes.leases[ResourceId("a")], doubted=True))
+        assert await proven(one, notes) == {"c"}
+        await two.store.fence_confirm("node-1", "boot-1", "the test", force=True)
+        assert await proven(one, notes, reader=two) == {"a", "c"}
 
     play(cluster, scenario)
