@@ -14,7 +14,7 @@ from functools import partial
 from enforcer.model import lifecycle, request_clock
 from enforcer.model._replace import replace
 from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import COPY, Claim, Denied, Granted, Guarantee, Lease, Standing
+from enforcer.model.lease import COPY, Claim, Denied, Granted, Guarantee, HeldLease, Lease, Standing
 from enforcer.model.lifecycle import Action
 from enforcer.model.pools import is_pool
 from enforcer.model.resource import Device, Mode, ResourceId, UseKind
@@ -116,7 +116,7 @@ class Taking:
         wanted = need.resources
         asked_ns = self._now_ns()
         if any(map(self._ledger.is_stopped, wanted)):
-            return _STOPPED
+            return await self._stopped(need)
         if not need.in_use and (denied := self._sharing.of_readers(need.device, need.want, itself=True)):
             return denied
         await self.release_left_over(need.device, need.want)
@@ -204,6 +204,15 @@ class Taking:
                 await request_clock.during(
                     ("the release of an old lease of {}", device.dev), self._releases.try_release(resource)
                 )
+
+    async def _stopped(self, need: Need) -> Denied:
+        """Name the new holders of a stopped use. Only the round's report of a conflict tells them of its writes."""
+        theirs = list[HeldLease]()
+        with contextlib.suppress(EnforcerError):
+            for resource in need.device.resources if need.in_use else ():
+                there = (held for held in await self._store.leases(resource.lun) if not self._client.is_mine(held))
+                theirs += (held for held in there if held.lease.resource.meets(resource))
+        return replace(_STOPPED, standing=Standing.ELSEWHERE, blocking=tuple(theirs)) if theirs else _STOPPED
 
     def _ours(self, wanted: frozenset[ResourceId], need: Need) -> Granted | Denied | None:
         """What is live here already needs neither the store nor the LUN's turn: whoever gives it back looks for the
