@@ -4,6 +4,7 @@
  *   note    fentry/fexit vfs_get_tree, fexit lookup_bdev     what a mount is about, per task and nesting level
  *   gate    lsm.s sb_mount, sb_alloc_security, file_open,    sleeps until the daemon has answered; the only place
  *           file_ioctl                                       from which a lease can be acquired
+ *   raw     within the gate, and lsm uring_cmd               judges the raw commands that change a disk
  *   local   within the gate                                  passes the mount of a local disk without a question
  *   guard   cgroup/dev, fentry/fexit bdev_file_open_by_dev   knows exact dev_t, never sleeps, trusts only the table
  *   ledger  file_open, file_free_security, superblocks       what is in use, so that a lease outlives the use

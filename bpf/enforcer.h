@@ -23,7 +23,7 @@
 enum enf_op { /* which gate asks */
 	ENF_OP_SB_MOUNT = 1,
 	ENF_OP_SB_ALLOC = 2,
-	ENF_OP_FILE_OPEN = 3,
+	ENF_OP_FILE_OPEN = 3, /* or, with ENF_ASK_COMMAND, what counts as an open for writing */
 	ENF_OP_FILE_IOCTL = 4,
 	ENF_OP_PARTITION = 5, /* BLKPG; dev: the disk */
 	ENF_OP_LOOP = 6,      /* a loop device gets a file; dev: the device that the file is */
@@ -73,7 +73,9 @@ enum enf_ask_flag {
 	ENF_ASK_OPENED = 16,   /* the type opened devices before it could ask (btrfs before 7.x) */
 	ENF_ASK_REFUSED_BEFORE = 64, /* open, pool: the gate has refused an open of this thread before */
 	ENF_ASK_DENIED = 128, /* set afterwards: a security module has kept the caller from asking */
-	ENF_ASK_LEASED = 256, /* open: it asks only because of ENF_GUARD_ASKS */
+	ENF_ASK_LEASED = 256, /* open: it asks only because of ENF_GUARD_ASKS or ENF_ASK_IF_NAMED */
+	ENF_ASK_COMMAND = 512, /* open: a file's first raw command that changes this disk; cmd: its opcode */
+	ENF_ASK_IF_NAMED = 1024, /* and only if it names this namespace; arg: its dword 10, and in the lower half its nsid */
 };
 
 enum enf_event_kind {
@@ -119,6 +121,7 @@ enum enf_event_flag {
 	ENF_EVENT_DENIED = 32, /* no answer, because of ENF_ASK_DENIED */
 	ENF_EVENT_POOL = 64,   /* md or ZFS wanted a device that lacks ENF_GUARD_POOL */
 	ENF_EVENT_PASSED = 128, /* the mount stayed as ENF_EV_PASSED has told it: nobody was asked, and nothing refused */
+	ENF_EVENT_COMMAND = 256, /* a raw command that could not ask */
 };
 
 struct enf_reply { /* value of the extended attribute that answers an ask */
@@ -133,7 +136,7 @@ struct enf_reply { /* value of the extended attribute that answers an ask */
 enum enf_reply_flag {
 	ENF_REPLY_CARRIER = 1, /* table load: its opens of lower devices need no lease and are no use */
 	ENF_REPLY_CLUSTER = 2, /* permitted also where the guard has ENF_GUARD_CLUSTER */
-	ENF_REPLY_NO_USE = 4,  /* open: it only carries commands to the storage, so it needs no lease and is not counted */
+	ENF_REPLY_NO_USE = 4,  /* open: it only carries commands to the storage, so it needs no lease and is not counted; or it names another namespace */
 	ENF_REPLY_READER = 8,  /* mount: permitted on the devices in the table "readers" */
 };
 
@@ -261,6 +264,8 @@ enum enf_use_flag {
 	ENF_USE_WRITER = 4,      /* it is counted in the table "writers" */
 	ENF_USE_EARLY = 8,       /* btrfs has claimed it for a mount, perhaps before that has asked */
 	ENF_USE_HELD_BACK = 16,  /* that mount asks, and the file is counted as unpermitted meanwhile */
+	ENF_USE_COMMANDS = 32,   /* the file has sent a raw command that changes the disk */
+	ENF_USE_OWN_DISK = 64,   /* and that disk gets all its reads and writes, until its close */
 };
 
 struct enf_use {

@@ -10,6 +10,7 @@
 #include "places.h"
 #include "pools.h"
 #include "questions.h"
+#include "raw_gate.h"
 #include "readers.h"
 
 static __always_inline __u32 fs_handling(const char *name)
@@ -388,6 +389,8 @@ int BPF_PROG(gate_file_ioctl, struct file *file, unsigned int cmd, unsigned long
 		return ret; /* another module has refused already */
 	if (makes_reader_write(file, cmd))
 		return -EROFS; /* as the filesystem should say itself */
+	if (may_carry_command(file, cmd))
+		return bounded(judge_command(file, cmd, arg)); /* none of the ioctls below has such a number */
 	error = answer_question(file, cmd, arg);
 	if (error)
 		return bounded(error); /* no refusal: the daemon reads its answer from the errno */
@@ -442,6 +445,8 @@ int BPF_PROG(gate_file_ioctl_compat, struct file *file, unsigned int cmd, unsign
 		return ret; /* another module has refused already */
 	if (makes_reader_write(file, cmd))
 		return -EROFS; /* as the filesystem should say itself */
+	if (may_carry_command(file, cmd))
+		return bounded(judge_compat_command(file, cmd, arg));
 	error = judge_loop(file, cmd, arg, false);
 	if (error)
 		return bounded(error); /* a rule refuses some loop devices there, and nobody can be asked about this one */

@@ -20,8 +20,18 @@ typedef __u32 blk_mode_t;
 struct file_system_type { const char *name; int fs_flags; };
 struct gendisk;
 typedef struct { int counter; } atomic_t;
-struct kobject { const char *name; };
-struct device { struct kobject kobj; };
+struct list_head { struct list_head *next, *prev; };
+struct klist { struct list_head k_list; };
+struct klist_node { void *n_klist; struct list_head n_node; }; /* the lowest bit of n_klist is a flag: lib/klist.c */
+struct kobject { const char *name; struct kobject *parent; };
+struct class { const char *name; };
+struct device { struct kobject kobj; struct device *parent; struct device_private *p; dev_t devt; const struct class *class; };
+struct device_private { /* drivers/base/base.h */
+	struct klist klist_children;
+	struct klist_node knode_parent, knode_class;
+	struct device *device;
+};
+struct cdev { struct kobject kobj; };
 struct kernfs_node { const char *name; void *priv; };
 struct block_device {
 	dev_t bd_dev;
@@ -30,7 +40,9 @@ struct block_device {
 	void *bd_holder;
 	struct device bd_device;
 };
-struct gendisk { struct block_device *part0; unsigned long state; };
+struct request_queue { void *queuedata; const struct blk_mq_ops *mq_ops; struct gendisk *disk; };
+struct gendisk { struct block_device *part0; unsigned long state; struct request_queue *queue; struct list_head slave_bdevs; };
+struct bd_holder_disk { struct list_head list; struct kobject *holder_dir; }; /* block/holder.c */
 struct super_block { dev_t s_dev; unsigned long s_flags, s_magic; struct file_system_type *s_type; struct block_device *s_bdev; };
 struct inode;
 struct dentry { struct super_block *d_sb; struct inode *d_inode; };
@@ -38,7 +50,15 @@ struct vfsmount { struct super_block *mnt_sb; };
 struct path { struct vfsmount *mnt; struct dentry *dentry; };
 struct nameidata { struct path path; }; /* fs/namei.c */
 struct mount { struct vfsmount mnt; int mnt_id; __u64 mnt_id_unique; }; /* fs/mount.h */
-struct inode { umode_t i_mode; dev_t i_rdev; unsigned long i_ino; long long i_size; struct super_block *i_sb; void *i_private; };
+struct inode {
+	umode_t i_mode;
+	dev_t i_rdev;
+	unsigned long i_ino;
+	long long i_size;
+	struct super_block *i_sb;
+	struct cdev *i_cdev;
+	void *i_private;
+};
 struct bdev_inode { struct block_device bdev; struct inode vfs_inode; }; /* block/bdev.c */
 struct xarray { unsigned int xa_flags; };
 struct address_space { struct inode *host; struct xarray i_pages; };
@@ -55,6 +75,8 @@ struct files_struct { struct fdtable *fdt; };
 struct fs_context { struct file_system_type *fs_type; struct dentry *root; const char *source; unsigned int sb_flags; };
 struct fs_parameter { const char *key; char *string; };
 struct blk_holder_ops;
+struct io_uring_cmd { struct file *file; const struct io_uring_sqe *sqe; __u32 cmd_op; };
+struct io_uring_cmd___old { const void *cmd; }; /* before Linux 6.4 */
 
 typedef struct { unsigned long sig[1]; } sigset_t;
 struct sigpending { sigset_t signal; };
@@ -165,8 +187,33 @@ struct bpf_link { __u32 id; };
 #define BLKPG_ADD_PARTITION 1
 #define BLKPG_DEL_PARTITION 2
 
+#define SG_IO 0x2285			  /* include/scsi/sg.h */
+#define SCSI_IOCTL_SEND_COMMAND 1	  /* include/scsi/scsi_ioctl.h */
+#define SCSI_COMMAND_SIZES 0x0a0a0c100c0a0a06LL /* a byte for each group of opcodes: drivers/scsi/scsi_common.c */
+#define CDROM_SEND_PACKET 0x5393	  /* include/uapi/linux/cdrom.h */
+#define HDIO_DRIVE_TASK 0x031e		  /* include/uapi/linux/hdreg.h */
+#define HDIO_DRIVE_CMD 0x031f
+#define NVME_ADMIN_CMD 0x4e41 /* include/uapi/linux/nvme_ioctl.h, without direction and size */
+#define NVME_SUBMIT_IO 0x4e42
+#define NVME_IO_CMD 0x4e43
+#define NVME_ADMIN64_CMD 0x4e47
+#define NVME_IO64_CMD 0x4e48
+#define NVME_IO64_CMD_VEC 0x4e49
+#define NVME_URING_IO 0x4e80
+#define NVME_URING_ADMIN 0x4e82
+#define NVME_URING_ADMIN_VEC 0x4e83
+#define OPAL_REVERT_TPR 0x70e2 /* include/uapi/linux/sed-opal.h, in the same way */
+#define OPAL_ERASE_LR 0x70e6
+#define OPAL_SECURE_ERASE_LR 0x70e7
+#define OPAL_PSID_REVERT_TPR 0x70e8
+#define OPAL_REVERT_LSP 0x70f0
+#define URING_PAYLOAD_AT 48 /* cmd in struct io_uring_sqe, include/uapi/linux/io_uring.h */
+
 #define MD_MAJOR 9 /* include/uapi/linux/major.h */
 #define MISC_MAJOR 10
+#define SCSI_CDROM_MAJOR 11
+#define SCSI_GENERIC_MAJOR 21
+#define FIRST_DYNAMIC_MAJOR 234 /* CHRDEV_MAJOR_DYN_END, include/linux/fs.h: bsg and NVMe get such numbers */
 #define LOOP_MAJOR 7 /* the same file, loop.h */
 #define LOOP_SET_FD 0x4C00
 #define LOOP_CLR_FD 0x4C01

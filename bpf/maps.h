@@ -36,7 +36,7 @@ TABLE(readers, BPF_MAP_TYPE_HASH, 4096, __u32, struct enf_reader);	/* by dev_t: 
 TABLE(changes, BPF_MAP_TYPE_HASH, 32768, __u32, struct enf_changes);	/* by dev_t */
 TABLE(locals, BPF_MAP_TYPE_HASH, 4096, __u32, struct enf_local);	/* by dev_t */
 TABLE(local_names, BPF_MAP_TYPE_HASH, 8192, struct enf_source_key, __u32); /* the dev_t that a path had last */
-TABLE(uses, BPF_MAP_TYPE_HASH, 32768, __u64, struct enf_use);		/* by struct file * */
+TABLE(uses, BPF_MAP_TYPE_HASH, 32768, __u64, struct enf_use);		/* by struct file *, or by slot_key() */
 TABLE(supers, BPF_MAP_TYPE_HASH, 8192, __u64, struct enf_super);	/* by struct super_block * */
 TABLE(fstypes, BPF_MAP_TYPE_HASH, 1024, struct enf_fstype_key, __u32);	/* enum enf_fs_handling */
 TABLE(short_types, BPF_MAP_TYPE_ARRAY, ENF_SHORT_TYPES, __u32, __u64);	/* names by enf_short_slot(): each has ENF_FS_PASS in fstypes */

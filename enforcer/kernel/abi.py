@@ -76,6 +76,8 @@ class UseFlag(IntFlag):
     WRITER = 4
     EARLY = 8
     HELD_BACK = 16
+    COMMANDS = 32
+    OWN_DISK = 64
 
 
 class FsHandling(IntEnum):
@@ -94,6 +96,8 @@ class AskFlag(IntFlag):
     REFUSED_BEFORE = 64
     DENIED = 128
     LEASED = 256
+    COMMAND = 512
+    IF_NAMED = 1024
 
 
 class EventKind(IntEnum):
@@ -139,6 +143,7 @@ class EventFlag(IntFlag):
     DENIED = 32
     POOL = 64
     PASSED = 128
+    COMMAND = 256
 
 
 class Reply(C.Structure):

@@ -58,6 +58,7 @@ DUTIES: dict[str, tuple[Hook, ...]] = {
     "opens by programs": (Hook("gate_file_open", LSM + "file_open"),),
     "ioctl(2)": (Hook("gate_file_ioctl", LSM + "file_ioctl"),),
     "32-bit ioctl(2)": (Hook("gate_file_ioctl_compat", LSM + "file_ioctl_compat"),),
+    "commands through io_uring": (Hook("gate_uring_cmd", LSM + "uring_cmd"),),
     "mount(2)": (Hook("gate_sb_mount", LSM + "sb_mount"), Hook("gate_mount_new", LSM + "mount_new", 5)),
     "new superblocks": (Hook("gate_sb_alloc", LSM + "sb_alloc_security"),),
     "live superblocks": (Hook("check_kern_mount", LSM + "sb_kern_mount"),),
@@ -73,6 +74,7 @@ DUTIES: dict[str, tuple[Hook, ...]] = {
     "protecting processes from debuggers": (Hook("protect_from_tracer", LSM + "ptrace_access_check"),),
     "protecting the tracing switch": (Hook("protect_tracing"),),
 }
+OPTIONAL = ("commands through io_uring",)  # a kernel that is built without io_uring has no such hook, and needs none
 HOOKS = tuple(hook for choices in DUTIES.values() for hook in choices)
 RUN_BY_US = ("take_over_count", "unlock")  # programs without a hook
 
@@ -92,7 +94,7 @@ def plan(btf: Path = BTF) -> Plan:
     for duty, choices in DUTIES.items():
         if fitting := [hook for hook in choices if _fits(hook, there)]:
             attach.append(fitting[0])
-        else:
+        elif duty not in OPTIONAL:
             missing.append(f"{' or '.join(hook.function.removeprefix(LSM) for hook in choices)} (for {duty})")
     return Plan(tuple(attach), tuple(missing))
 

@@ -17,10 +17,12 @@ from enforcer.storage._commands import sending
 from enforcer.storage.disk_access import OpenDisk
 
 IOCTL_ID, IOCTL_ADMIN, IOCTL_IO = 0x4E40, 0xC0484E41, 0xC0484E43  # include/uapi/linux/nvme_ioctl.h
-IDENTIFY, GET_FEATURES, REPORT = 0x06, 0x0A, 0x0E
+IDENTIFY, GET_FEATURES, REPORT, FORMAT = 0x06, 0x0A, 0x0E, 0x80
 SPC_TYPES = {0: 0, 1: 1, 2: 3, 3: 5, 4: 6, 5: 7, 6: 8}  # NVMe's number of a reservation type -> SCSI's
 _HOST_IDENTIFIER = 0x81
 _CONFLICT = 0x83
+_OF_CONTROLLER, _FNA, _FORMATS_ALL, _ERASES_ALL = 1, 524, 0x01, 0x02  # Identify Controller
+_SECURE_ERASE = 0x7 << 9  # in dword 10 of Format NVM
 _NO_NVME = frozenset({errno.ENOTTY, errno.EINVAL, errno.EOPNOTSUPP, errno.ENOSYS})
 _PAGE = 4096
 
@@ -84,6 +86,11 @@ class Namespace:
     def capabilities(self) -> int:
         """The field RESCAP of Identify Namespace."""
         return self._read(IOCTL_ADMIN, IDENTIFY, self._number, (0, 0), _PAGE)[31]
+
+    def formats_all(self, cdw10: int) -> bool:
+        """Tell whether the controller applies such a format to all namespaces, whichever one it names."""
+        scope = self._read(IOCTL_ADMIN, IDENTIFY, 0, (_OF_CONTROLLER, 0), _PAGE)[_FNA]
+        return bool(scope & _FORMATS_ALL or (scope & _ERASES_ALL and cdw10 & _SECURE_ERASE))
 
     def host_identifier(self) -> bytes:
         """The identifier under which this path registers; empty if the controller does not tell."""

@@ -176,6 +176,8 @@ class Reactions:
             reason = self._leases.kept.explain(claims.refusal(blocking).reason, blocking)
         elif event.state == GuardState.FREE and event.syscall_nr == callers.IOCTL_32:
             reason += ", and an ioctl(2) of a 32-bit program cannot ask for one"
+        elif event.state == GuardState.FREE and EventFlag.COMMAND in event.flags:
+            reason += ", and a raw command through io_uring cannot ask for one"
         bar = None if blocking or event.state != GuardState.FREE else self._bar(event.dev)
         reason = bar.reason if bar else reason
         fail_mode = EventFlag.FAIL_MODE in event.flags

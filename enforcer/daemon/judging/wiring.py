@@ -36,6 +36,7 @@ from enforcer.workflow.requests.default_wait import DefaultWait
 from enforcer.workflow.requests.judge import Judge, PodStages
 from enforcer.workflow.requests.lease_mode import LeaseMode
 from enforcer.workflow.requests.lease_stage import LeaseStage
+from enforcer.workflow.requests.named_namespace import pass_other_namespace
 from enforcer.workflow.requests.new_disks import Inherit, NewDisks
 from enforcer.workflow.requests.partition_stage import PartitionStage
 from enforcer.workflow.requests.path_stage import PathStage
@@ -91,6 +92,7 @@ def _make_judge(
         of_volumes,
         ReaderStage(leases, devices, disks, (of_volumes.use, agreement.reach), replicas),
         paths=PathStage(core.reservations, policy).admit,
+        namespaces=partial(pass_other_namespace, disks),
         new_disks=NewDisks(devices, policy, base.store_state, fencings, inherit).wait,
         compared_disks=ComparedDisks(devices, policy, base.store_state, fencings, doubts),
         cut_maps=CutMaps(base.run_dir).refuse,

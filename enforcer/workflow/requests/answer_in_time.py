@@ -80,6 +80,9 @@ class AnswerInTime:
         if request.waited_for and verdict.effect is not Effect.PERMIT and not verdict.blocking:
             # The last try may run out of time. The reason must still name the holder.
             verdict = replace(verdict, reason=f"{verdict.reason}; the try before was refused: {request.waited_for}")
+        if verdict.errno and AskFlag.COMMAND in request.entry.flags:
+            # Tools such as sg_dd repeat a raw command for ever after EBUSY or EAGAIN.
+            verdict = replace(verdict, errno=errno.EPERM)
         self.preparation.after(request, verdict)
         return replace(verdict, store=self._store_name)
 

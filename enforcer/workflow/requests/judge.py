@@ -77,6 +77,7 @@ class Judge:
         readers: ReaderStage | None = None,
         *,
         new_disks: Stage,
+        namespaces: Stage,
         compared_disks: ComparedDisks,
         paths: Stage = _go_on,
         cut_maps: Stage = _go_on,
@@ -107,6 +108,8 @@ class Judge:
             "classify": (
                 # Is it the daemon's own test?
                 (self_test.answer, "the check for a self-test"),
+                # Is it a raw command that names another namespace?
+                (namespaces, "the id of {}"),
                 # Have readers gone?
                 (readers.settle if readers else _go_on, "the readers that have gone"),
                 # Which devices does it touch?

@@ -57,7 +57,7 @@ class ReservationTools:
         if entry.op is not abi.Op.FILE_OPEN or request.kind is not UseKind.WRITE_OPEN or disk is None:
             return GO_ON
         program = next((each for each in self._programs if callers.runs(entry.tid, each)), None)
-        if program is None or abi.AskFlag.EXCLUSIVE in entry.flags:
+        if program is None or entry.flags & (abi.AskFlag.EXCLUSIVE | abi.AskFlag.COMMAND):
             return GO_ON
         reads = only_reads(await asyncio.to_thread(guests.command_line, entry.tgid), program)
         key = None if reads else await self._our_key(disk)

@@ -15,9 +15,9 @@ NEW = {"bpf_lsm_mount_new": 5, "bpf_lsm_mount_move": 2, "bpf_lsm_mount_bind": 3,
 MOUNT_PROGRAMS = {"gate_sb_mount", "check_move_mount", "gate_mount_new", "check_mount_move"}
 
 
-def plan(place: Path, mount_hooks: dict[str, int]) -> hooks.Plan:
+def plan(place: Path, mount_hooks: dict[str, int], without: str = "") -> hooks.Plan:
     """For a real BTF that has these mount hooks, with so many arguments, and all other functions."""
-    others = {hook.function for hook in hooks.HOOKS} - {"", *OLD, *NEW}
+    others = {hook.function for hook in hooks.HOOKS} - {"", without, *OLD, *NEW}
     source = "".join(
         f"int {name}({', '.join(f'long a{n}' for n in range(count))}) {{ return 0; }}\n"
         for name, count in (dict.fromkeys(others, 1) | mount_hooks).items()
@@ -46,6 +46,11 @@ def test_missing_hooks_are_named(tmp_path: Path) -> None:
         "sb_mount or mount_new (for mount(2))",
         "move_mount or mount_move (for move_mount(2))",
     )
+
+
+def test_a_kernel_without_io_uring_needs_no_hook_for_it(tmp_path: Path) -> None:
+    found = plan(tmp_path, OLD, without="bpf_lsm_uring_cmd")
+    assert found.missing == () and len(found.attach) == len(hooks.DUTIES) - 1
 
 
 def test_a_new_hook_with_other_arguments_is_not_used(tmp_path: Path) -> None:

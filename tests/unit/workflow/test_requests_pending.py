@@ -57,8 +57,19 @@ class Kernel:
         stage.await_path, stage.wait = None, self.find
         stage.unless_copy = lambda _, refusal: asyncio.sleep(0, refusal)
         stage.has_lost_name = lambda _: False
+        stage.namespaces = lambda _: asyncio.sleep(0)
         nothing = Preparation(policy, stage, self.find, stage)
-        stages = Judge(stage, stage, stage, stage, stage, VolumeStages(), new_disks=stage, compared_disks=stage)
+        stages = Judge(
+            stage,
+            stage,
+            stage,
+            stage,
+            stage,
+            VolumeStages(),
+            new_disks=stage,
+            namespaces=stage.namespaces,
+            compared_disks=stage,
+        )
         judge = AnswerInTime(stages, nothing, policy, devices, "etcd")
         tables: Any = SimpleNamespace(asks=self.table)
         leases: Any = SimpleNamespace(permit_over=self.over.append)
