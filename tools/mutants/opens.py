@@ -8,6 +8,7 @@ from tools.mutants.row import Mutant
 OPENS, ENDS = "tests/vm/gate/test_kernel_opens.py", "tests/vm/uses/test_ends.py"
 LOOPS = "tests/vm/gate/test_loop_devices.py"
 LOCAL = "tests/vm/gate/test_local_disks.py"
+RAW = "tests/vm/gate/test_raw_commands.py"
 
 _EARLY = "tests/simulation/test_early_opens.py"
 _MOVES = "tests/vm/lives/test_btrfs_moves.py"
@@ -44,6 +45,22 @@ MUTANTS = (
         "if (!has_dev || has_opened(f))",
         "if (!has_dev || f->flags & ENF_FRAME_OPENED)",
         f"{_MOVES}::test_a_mount_that_a_rule_refuses_writes_nothing_although_the_node_has_the_lease",
+    ),
+    Mutant(
+        "raw-commands-pass",
+        "A raw command that changes data needs the lease.",
+        "bpf/raw_gate.h",
+        "	if (reach == ENF_NOTHING)",
+        "	if (reach <= ENF_OWN_DISK)",
+        f"{RAW}::test_each_way_is_refused_on_the_standby_and_works_on_the_holder",
+    ),
+    Mutant(
+        "raw-use-outlives-its-disk",
+        "The character device of a disk that has gone is no use of the next disk with that number.",
+        "bpf/ledger.h",
+        "	if (l && l->uses > 0)",
+        "	if (l && l->uses < 0)",
+        f"{RAW}::test_the_file_of_a_disk_that_has_gone_is_no_use_of_the_next_disk",
     ),
     Mutant(
         "io-uring-ends-an-open",
