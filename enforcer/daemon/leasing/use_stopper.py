@@ -7,15 +7,21 @@ shutdown and its umount. So the way to the disk goes first, if it can.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Collection
+from functools import partial
 
 from enforcer.daemon.leasing.raw_users import RawUsers
+from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import Device, DevNum
 from enforcer.model.volumes import volume_name
-from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage import caches
+from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.shutdowns import ShutDown, shut_down_in_time
 from enforcer.workflow.disks.use_counts import Uses
+
+_WRITE_BACK = Patience(3.0)
 
 
 class UseStopper:
@@ -94,7 +100,14 @@ class UseStopper:
             is_claimed = 0 in self._uses.writers().get(device.dev, ()) or device.used_by_mount
             if not is_read_only or (is_claimed and not is_mapped and device.dev not in shut_down):
                 going_on.append(device)
+            else:
+                await self._write_back(device)
         return going_on
+
+    async def _write_back(self, device: Device) -> None:
+        """Dirty pages ignore the flag, and cannot be dropped. The later they land, the more newer data they destroy."""
+        with contextlib.suppress(OSError, EnforcerError):
+            await self._disks.ask(_WRITE_BACK, device.dev, partial(caches.drop_caches, self._disks, device.dev))
 
     def _opened_by_programs(self) -> set[DevNum]:
         return {dev for dev, processes in self._uses.writers().items() if any(processes)}  # 0 is the kernel

@@ -121,6 +121,7 @@ def test_the_uses_of_the_lost_leases_stop_and_those_beside_them_go_on(resumed: R
 def test_status_and_the_audit_log_tell_of_each_stop_also_after_a_restart(resumed: Resumed, cluster: Cluster) -> None:
     one = cluster.nodes[0]
     stops = resumed.stops()
+    assert len(stops) >= len(TAKEN)
     assert all(each.endswith("its lease was taken over, so its uses here are stopped") for each in stops), stops
     assert set(stops) <= {record["reason"] for record in cluster.records(one) if record["kind"] == "alarm"}
     cluster.stop_daemon(one, "KILL")
