@@ -33,6 +33,21 @@ def test_the_next_daemon_goes_on(node: Node) -> None:
     run(scenario())
 
 
+@pytest.mark.parametrize("is_used", [False, True])
+def test_an_unused_lease_of_a_dead_daemon_admits_nobody_before_the_cached_blocks_have_gone(node, is_used) -> None:
+    """That daemon may have died just after the store had made a shared lease exclusive."""
+
+    async def scenario() -> None:
+        node.store.hold(B, replace(ME, session="session-0"))
+        node.count(SECOND, uses=int(is_used))
+        await node.leases.adopt()
+        assert (node.state(SECOND) is GuardState.LIVE) == is_used
+        await node.take(node.there[SECOND])
+        assert [dev for dev, _ in node.dropped] == ([] if is_used else [SECOND])
+
+    run(scenario())
+
+
 @pytest.mark.parametrize("taken_again", [False, True])
 def test_what_was_given_back_since_the_store_told_of_it_is_not_taken_up(node: Node, taken_again: bool) -> None:
     """Leases are taken up beside other work. Who asks meanwhile is served, and then another node may be."""
