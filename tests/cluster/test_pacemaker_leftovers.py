@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 from contextlib import contextmanager
 
 import pytest
+from daemon_node import number
 from lab_daemons import GatedLab
+from lab_node import HERE, ROOT, run
 from lab_pacemaker import loop_device, wait_for
 
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(900)]
@@ -131,3 +134,25 @@ def test_a_clean_stop_of_pacemaker_raises_no_alarm_and_leaves_no_note(lab):
     wait_for("the move", lambda: lab.instance(standby) == ("Started", standby.name))
     assert alarms(lab, active) == before
     assert "wwn-" not in lab.sh(standby, f"attrd_updater -Q -n enforcer-leftovers -N {standby.name}").stdout
+
+
+SHUTDOWN = """
+import os, sys
+from pathlib import Path
+from daemon_node import number
+from enforcer.workflow.disks.shutdowns import shut_down_mounts, sync_mounts
+os.sync = None  # it would wait for every other filesystem too
+if sys.argv[2] == "True":
+    sync_mounts(Path("/"), [number(sys.argv[1])])
+shut_down_mounts(Path("/"), [number(sys.argv[1])], print)
+"""
+
+
+@pytest.mark.parametrize("syncs", [False, True])
+def test_only_the_sync_saves_what_was_written_before_a_shutdown(tmp_path, syncs):
+    script = 'mount -o commit=300 $1 /mnt; echo unsynced >/mnt/f; "$3" -c "$4" $1 $2'
+    script += "; umount /mnt; mount $1 /mnt; cat /mnt/f || :"
+    alone = ("env", f"PYTHONPATH={ROOT}:{HERE}", "unshare", "--mount", "--pid", "--fork", "--mount-proc")
+    with loop_device(tmp_path) as device:
+        said = run(*alone, "sh", "-ec", script, "sh", device, str(syncs), sys.executable, SHUTDOWN)
+        assert said.split() == [str(number(device)), *["unsynced"] * syncs]
