@@ -29,6 +29,7 @@ class Restore(NamedTuple):
     backup_at_s: float = 0.0
     holds: str = "mount"  # the original's kind of use
     reboots: bool = False  # the copy, before it tries the disk again
+    is_of_last_boot: bool = False  # if the node has booted since, it gets a newer backup
 
 
 def plan_restore(seed: int, setup: Setup) -> Restore | None:
@@ -37,14 +38,15 @@ def plan_restore(seed: int, setup: Setup) -> Restore | None:
     if not 1 <= seed % 10 <= 5 or dice.random() >= 0.3:
         return None
     holds = dice.choice(("mount", "fsconfig", "open"))
-    return Restore(dice.randrange(setup.nodes), round(dice.uniform(1, 70), 3), holds, dice.random() < 0.4)
+    node, at_s = dice.randrange(setup.nodes), round(dice.uniform(1, 70), 3)
+    return Restore(node, at_s, holds, reboots=dice.random() < 0.4, is_of_last_boot=dice.random() < 0.8)
 
 
 class Backup:
     """The disk of a running machine at one moment, without its memory."""
 
     def __init__(self, node: Node) -> None:
-        self.made_s = world.now
+        self.made_s, self.boot = world.now, node.boot
         self._place = node.place.parent / f"copy-{next(world.numbers)}" / node.name
         self._state = self._place.with_name("state")
         self._state.mkdir(parents=True)
@@ -95,6 +97,9 @@ def _restore(site: Site, plan: Restore, backup: Backup) -> None:
     original = site.nodes[plan.node]
     holds = Step(plan.holds, plan.node, _LONG_S)
     Attempt(site, holds).must_work("stuck")
+    if plan.is_of_last_boot and backup.boot is not original.boot:
+        sleep(world.dice("backup").uniform(0, 2))  # before the count of its first lease, or after it
+        backup = Backup(original)
     sleep(max(QUIET_S, backup.made_s + OLD_S - world.now))
     with original.conditions.under(Fault("away", hits=1)):
         copy = backup.start(site, plan.node)
