@@ -17,6 +17,7 @@ from tools.simulation.storage import Setup
 from tools.simulation.uses import Use
 
 _LONG_S = 1000.0
+_LOST_S = 30.0  # a node waits no longer for a lost answer
 _USES = ("mount", "mount", "fsconfig", "open", "guest")
 _FAULTS = ("kill-daemon", "kill-daemon", "restart", "kill-keeper", "reload", "slow", "lossy", "late-answers")
 
@@ -81,6 +82,7 @@ def depose(site: Site, what: Deposition) -> None:
             play(site, [Step(what.meanwhile, what.holder)] if what.meanwhile else [])
         if what.at_return:
             begin(site, Step(what.at_return, what.holder, 1, size_s=0.3)).join()
+            until(lambda: not site.network.has_waiters(), _LOST_S)  # it has not reached etcd before
         site.judges.stops.must_stop(boot.kernel, (site.setup.ttl_s / 6 + QUIET_S) * (site.setup.takeover == "reserve"))
         sleep(QUIET_S)  # the judges see whether any other use is stopped
         Use(site, Step(what.holds, what.holder, disk=what.disk)).worked()

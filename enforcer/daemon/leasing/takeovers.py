@@ -30,7 +30,7 @@ from enforcer.workflow.disks.grips import most_specific
 from enforcer.workflow.leasing.holdings import Held
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.store_state import StoreState
-from enforcer.workflow.ticks import next_tick, wait_until
+from enforcer.workflow.ticks import next_tick, tick, wait_until
 
 log = logging.getLogger(__name__)
 _RESET = "reset this node at once, without an umount; then check the filesystem"
@@ -110,28 +110,28 @@ class Takeovers:
         await self._check()
 
     async def run(self) -> None:
-        """For ever. It does not depend on the rounds, which fail early on a node that is fenced."""
+        """For ever. It does not depend on the rounds, which fail early on a fenced node, or wait for a lost answer."""
         async with asyncio.TaskGroup() as loops:
             loops.create_task(self._keep_checking())
             loops.create_task(self._keep_stopping())
 
     async def _keep_checking(self) -> None:
         while True:
+            await tick(ROUND_S)
             self._heed_set_back()
             self._notes.catch_up()
             with contextlib.suppress(EnforcerError):
                 await self._check()
-            await wait_until(next_tick(ROUND_S), asyncio.Event())
 
     async def _keep_stopping(self) -> None:
         while True:
+            await wait_until(next_tick(ROUND_S), self._wake)
             self._wake.clear()
             try:
                 self._forget_ended()
                 await self._stop_due()
             except Exception:
                 log.exception("cannot stop the uses of a lease that was taken over; retrying")
-            await wait_until(next_tick(ROUND_S), self._wake)
 
     # -- finding a takeover --------------------------------------------------------------------------------------------
 
@@ -225,7 +225,9 @@ class Takeovers:
         return note.taken and any(map(self._stopper.is_used, note.devices))
 
     def _forget_ended(self) -> None:
-        for resource in sorted(self._unconfirmed) if not self._devices.unseen else ():
+        if self._devices.unseen or not (self._state.adopted or self._state.trouble):
+            return  # the first round has not looked for older uses yet
+        for resource in sorted(self._unconfirmed):
             note = self._notes.leases[resource]
             is_idle = not self._lasts(resource) if note.taken else not (resource in self._held or self._used(resource))
             if is_idle:

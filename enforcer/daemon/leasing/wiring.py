@@ -178,12 +178,12 @@ def wire(
         on_look=(lambda _: takeovers.hear_round(leases.last_grants),),
         on_kernel_event=(leftovers.hear,),
         on_leases=(binding.after_round, partial(review, bystanders, reservations, leases)),
+        early_loops=() if alone else (takeovers.run,),
         loops=(
             leases.run,
             promises.run,
             partial(news.run, client.session.live),
             partial(watch.run, deadlines.renew_s),
             leftovers.run,
-            *(() if alone else (takeovers.run,)),
         ),
     )
