@@ -9,8 +9,9 @@ from enum import Enum, auto
 from pathlib import Path
 from xml.etree.ElementTree import Element
 
-from enforcer.cluster.manager.pacemaker_configuration import STORED
+from enforcer.cluster.manager.pacemaker_configuration import STORED, Managed
 from enforcer.cluster.manager.pacemaker_resources import Picture
+from enforcer.cluster.manager.pacemaker_state import ClusterState, Member
 from enforcer.cluster.manager.pacemaker_xml import Unreadable, child, parse
 from enforcer.model.resource import DevNum
 
@@ -43,21 +44,33 @@ def filesystems(picture: Picture) -> Filesystems | None:
     if me is None:
         return None
     found: dict[DevNum, list[tuple[Standing, str]]] = {}
-    for managed in (x for x in picture.configuration.managed if x.agent == "Filesystem" and not x.shareable):
-        instances = [each for each in state.running if each.id == managed.id]
-        here = [each for each in instances if me.name in each.nodes]
-        is_managed = bool(instances) and all(each.managed for each in instances)
-        if not is_managed or state.maintenance or me.maintenance or any(x.failed or x.blocked for x in here):
-            standing = Standing.LEFT_ALONE
-        elif here:
-            standing = Standing.STOPPING if all(each.role == "Stopping" for each in here) else Standing.ACTIVE
-        else:
-            standing = Standing.STOPPED
+    for managed in filter(_is_exclusive_filesystem, picture.configuration.managed):
         for site in filter(None, map(picture.locate, managed.devices)):
-            found.setdefault(site.dev, []).append((standing, managed.id))
+            found.setdefault(site.dev, []).append((_standing(state, me, managed), managed.id))
+    # While another resource runs on the device, such as an export, the use may be that one's.
+    active = {each.id for each in state.running if me.name in each.nodes}
+    for other in (x for x in picture.configuration.managed if x.id in active and not _is_exclusive_filesystem(x)):
+        for site in filter(None, (picture.locate(path) for path in other.devices if not other.creates(path))):
+            if site.dev in found:
+                found[site.dev].append((_standing(state, me, other), other.id))
     peers = tuple(each.name for each in state.members if each.online and each != me and not each.inside)
     by_device = {dev: min(some, key=lambda each: each[0].value) for dev, some in found.items()}
     return Filesystems(by_device, me.name, peers, state.leaving or me.leaving)
+
+
+def _is_exclusive_filesystem(managed: Managed) -> bool:
+    return managed.agent == "Filesystem" and not managed.shareable
+
+
+def _standing(state: ClusterState, me: Member, managed: Managed) -> Standing:
+    instances = [each for each in state.running if each.id == managed.id]
+    here = [each for each in instances if me.name in each.nodes]
+    is_managed = bool(instances) and all(each.managed for each in instances)
+    if not is_managed or state.maintenance or me.maintenance or any(x.failed or x.blocked for x in here):
+        return Standing.LEFT_ALONE
+    if not here:
+        return Standing.STOPPED
+    return Standing.STOPPING if all(each.role == "Stopping" for each in here) else Standing.ACTIVE
 
 
 def controller_runs(root: Path) -> bool:

@@ -4,13 +4,16 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 from test_pacemaker_node_uses import calls, with_peer
 
 from enforcer.cluster.manager import leftover_notes, leftovers
-from enforcer.cluster.manager.pacemaker_configuration import STORED
-from enforcer.cluster.view import Opinion, Stance
+from enforcer.cluster.manager.leftovers import Standing
+from enforcer.cluster.manager.pacemaker_configuration import STORED, Managed
+from enforcer.cluster.manager.pacemaker_state import Running
+from enforcer.cluster.view import Opinion, Site, Stance
 from enforcer.model.resource import ResourceId
 
 CIB = """<cib><configuration><crm_config>{cluster}</crm_config>
@@ -72,3 +75,31 @@ def test_the_stored_cib_tells_whether_a_resource_was_left_alone(tmp_path, place,
     (tmp_path / STORED).parent.mkdir(parents=True)
     (tmp_path / STORED).write_text(CIB.format(**PLACES | {place: f'<nvpair name="{name}" value="{value}"/>'}))
     assert leftovers.was_left_alone(tmp_path, "fs", "ha1") == is_left_alone
+
+
+@pytest.mark.parametrize(
+    ("agent", "role", "is_managed", "standing"),
+    [
+        ("iSCSILogicalUnit", "Started", True, Standing.ACTIVE),
+        ("iSCSILogicalUnit", "Started", False, Standing.LEFT_ALONE),
+        ("Filesystem", "Started", False, Standing.LEFT_ALONE),
+        ("iSCSILogicalUnit", "Stopped", False, Standing.STOPPED),
+        ("crypt", "Started", False, Standing.STOPPED),
+    ],
+)
+def test_a_stopped_filesystem_leaves_its_device_to_another_resource_that_uses_it(agent, role, is_managed, standing):
+    picture, use = calls("system_id", "start")[-1]
+    nodes = (picture.me.name,) if role == "Started" else ()
+    running = Running("fs", "Stopped", True, False, False, ()), Running("other", role, is_managed, False, False, nodes)
+    managed = Managed("other", ("/dev/x",), shareable=True, agent=agent), Managed("fs", ("/dev/x",), agent="Filesystem")
+
+    def found(*resources):
+        state, configuration = (
+            replace(picture.state, running=running),
+            replace(picture.configuration, managed=resources),
+        )
+        site = Site(use.dev, use.resources)
+        return leftovers.filesystems(replace(picture, state=state, configuration=configuration, locate=lambda _: site))
+
+    assert found(*managed).by_device == {use.dev: (standing, "fs" if standing is Standing.STOPPED else "other")}
+    assert not found(managed[0]).by_device
