@@ -12,7 +12,7 @@ from enforcer import _command_log
 from enforcer.kernel import program
 from enforcer.linux import file_lock, reserve
 from enforcer.lost._no_gate import TELLING, TELLING_S
-from enforcer.model.places import DETACHED
+from enforcer.model.places import DETACHED, LEASE_NOTES
 from enforcer.settings import Settings
 from enforcer.ways_out.label import unlabel
 from enforcer.ways_out.leftovers import Leftovers
@@ -24,6 +24,8 @@ def unload(chosen: Settings, command: str) -> bool:
         reserve.touch(Path(chosen.paths.run_dir, DETACHED))
     if was_loaded := program.remove_pins(Path(chosen.paths.bpffs)):
         syslog.syslog(syslog.LOG_DAEMON | syslog.LOG_WARNING, f"{command} has taken the gate out of force")
+    with contextlib.suppress(OSError):  # a use that the next daemon finds may never have had these leases
+        Path(chosen.paths.run_dir, LEASE_NOTES).unlink()
     return was_loaded
 
 

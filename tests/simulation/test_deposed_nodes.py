@@ -9,6 +9,7 @@ import contextlib
 import pytest
 from lab_site import TTL_S, ask, away, check, end, hold, records, refusal, works, writable
 
+from enforcer.daemon import _detaching
 from tools.rig import labels
 from tools.simulation import messages
 from tools.simulation.conditions import Fault
@@ -215,3 +216,24 @@ def test_a_restored_store_stops_nothing_although_another_node_has_got_a_partitio
         assert writable(one) == ["sda1"] and not stops(one)
 
     check(story, stack="partitions")
+
+
+def test_a_use_that_has_begun_without_the_gate_is_not_stopped_for_the_lease_of_an_earlier_one():
+    def story(site):
+        one, _ = site.nodes
+        earlier = hold(site, "mount")
+        with one.conditions.under(Fault("kill-daemon", hits=1)):
+            one.boot.kill("daemon", 1000)
+            _detaching.unload(one.settings, "enforcer off")
+            one.boot.kernel.gate.enforces = False
+            end(earlier)
+            with confirmed(site):
+                assert works(site, "mount", node=1)
+                sleep(BOUND_S)
+            hold(site, "mount", twist="early")
+            one.boot.kernel.gate.enforces = True
+            one.boot.start("daemon")
+            sleep(2 * BOUND_S)
+        assert writable(one) == ["sda"] and not stops(one)
+
+    check(story)

@@ -29,6 +29,7 @@ from enforcer.kernel.tables import Tables
 from enforcer.model.deadlines import ROUND_S
 from enforcer.model.guarantee import Ready
 from enforcer.model.lease import HOST, Guarantee
+from enforcer.model.places import LEASE_NOTES
 from enforcer.settings import StoreKind, _terms
 from enforcer.settings.sections import Change
 from enforcer.workflow.disks.devices import Devices
@@ -112,7 +113,7 @@ def wire(
         client,
         base.store_state,
         devices,
-        LeaseNotes(base.run_dir / "leases.jsonl", me.boot_id),
+        LeaseNotes(base.run_dir / LEASE_NOTES, me.boot_id),
         stopper,
         notice,
         is_evicted=reservations.deposed,
