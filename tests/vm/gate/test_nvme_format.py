@@ -10,7 +10,7 @@ from tools.lab.cluster import Cluster
 from tools.lab.disk import SharedDisk
 from tools.lab.raw import Witness, sender
 
-POLICY = '[[rule]]\nid = "nvme"\non = ["write-open"]\nmatch = { device = ["nvme-eui.5a*"] }\nwait = "0s"\n'
+POLICY = '[[rule]]\nid = "nvme"\non = ["write-open"]\nmatch = { device = ["eui-*", "nvme*"] }\nwait = "0s"\n'
 NOBODY = (0,)  # as a SCSI disk
 
 
@@ -40,33 +40,44 @@ def pair(request):
         raw.furnish(made)
         for node in made.nodes:
             node.run("modprobe nvme", check=True)
-            pace.until(60, lambda node=node: made.state_of(node, "nvme0n2"), "no namespace")
+            pace.until(60, lambda node=node: all(made.state_of(node, f"nvme0n{n}") for n in (1, 2)), "no namespace")
         yield made
+
+
+def block(node, nsid):
+    """The driver scans the namespaces side by side, so their names need not follow their ids."""
+    return "/dev/" + node.run(f"grep -lx {nsid} /sys/block/nvme0n*/nsid", check=True).out.split("/")[3]
+
+
+def generic(node, nsid):
+    return block(node, nsid).replace("/nvme", "/ng")
 
 
 def test_a_format_erases_only_what_is_free_or_leased_here(pair):
     one, two = pair.nodes
     first, second = (Witness(pair, disk.writes_of) for disk in pair.namespaces)
     both = Witness(pair, lambda node: [*first.writes(node), *second.writes(node)])
-    formats = [f"nvme format --force -n 1 {dev}" for dev in ("/dev/nvme0n1", "/dev/ng0n1", "/dev/nvme0")]
-    with sender(one, "cmd write /dev/ng0n1") as write:
+    formats = [f"nvme format --force -n 1 {dev}" for dev in (block(two, 1), generic(two, 1), "/dev/nvme0")]
+    format_all, by_uring = "nvme format --force -n 0xffffffff /dev/nvme0", "/run/send uring format /dev/nvme0 1"
+    with sender(one, f"cmd write {generic(one, 1)}") as write:
         assert write() == "ok"
-        for command in (*formats, "/run/send cmd format /dev/ng0n2 1", "/run/send uring format /dev/nvme0 1"):
-            assert both.refused(two, command)["holder"]["node"] == "node-1"
-        both.fails(two, "nvme format --force -n 0xffffffff /dev/nvme0")
+        for command in (*formats, f"/run/send cmd format {generic(two, 2)} 1"):
+            assert "in use on node-1" in both.refused(two, command)["reason"], command
+        both.fails(two, by_uring)
+        both.fails(two, format_all)
         second.changes(two, "nvme format --force -n 2 /dev/nvme0")
         assert not first.writes(two)
-        with sender(two, "cmd write /dev/ng0n2") as other:
+        with sender(two, f"cmd write {generic(two, 2)}") as other:
             assert other() == "ok"
             first.changes(one, formats[-1])
-            both.fails(one, "nvme format --force -n 0xffffffff /dev/nvme0")
-        pair.wait_free(two, "nvme0n2")
-        with sender(one, "cmd write /dev/ng0n2") as other:
+            both.fails(one, format_all)
+        pair.wait_free(two, block(two, 2))
+        with sender(one, f"cmd write {generic(one, 2)}") as other:
             assert other() == "ok"
-            first.changes(one, "/run/send uring format /dev/nvme0 1")
+            first.changes(one, by_uring)
     pace.until(30, lambda: not pair.leases(two), "a lease stays")
     for command in formats:
         first.changes(two, command)
-    second.changes(two, "nvme format --force -n 0xffffffff /dev/nvme0")
+    second.changes(two, format_all)
     pace.until(30, lambda: not pair.leases(two), "a lease stays")
     assert pair.alarms() == {}
