@@ -67,6 +67,7 @@ class LeftoverWatch:
         self._around, self._devices, self._stopper, self._notice = around, devices, stopper, notice
         self._suspects: dict[DevNum, float] = {}  # still in use after an umount -> when that was, by the loop's clock
         self._unmounted: set[DevNum] = set()
+        self._resting: set[DevNum] = set()  # suspects that the host has mounted, and that Pacemaker leaves alone
         self._is_leaving = False
         self._stopped: dict[DevNum, Finding] = {}
         self._going_on: set[DevNum] = set()  # of those: they could not be stopped
@@ -102,7 +103,8 @@ class LeftoverWatch:
                 await self.once()
             except Exception:
                 log.exception("cannot look for filesystems that have outlived their stop; retrying")
-            pause_s = ROUND_S if not self._suspects else _LEAVING_S if self._is_leaving else _LOOK_S
+            is_calm = self._suspects.keys() <= self._resting
+            pause_s = ROUND_S if is_calm else _LEAVING_S if self._is_leaving else _LOOK_S
             until = next_tick(pause_s)
             await wait_until(until, self._wake)
             if asyncio.get_running_loop().time() < until:
@@ -156,10 +158,13 @@ class LeftoverWatch:
             await self._stop(stopped, now)
             await self._note(set(ending).difference(self._stopped), now.peers)
         recent_s = asyncio.get_running_loop().time() - ROUND_S
-        for dev, at_s in list(self._suspects.items()):
-            is_running = standings.get(dev) is Standing.ACTIVE and not now.leaving and dev not in self._unmounted
-            if at_s < recent_s and (is_running or dev not in standings):
+        self._resting = set()
+        for dev in [dev for dev, at_s in self._suspects.items() if at_s < recent_s]:
+            stays_mounted = not now.leaving and dev not in self._unmounted
+            if dev not in standings or (stays_mounted and standings[dev] is Standing.ACTIVE):
                 del self._suspects[dev]
+            elif stays_mounted and standings[dev] is Standing.LEFT_ALONE:
+                self._resting.add(dev)  # it may be a bind mount, and a later stop then brings no umount
 
     async def _after_exit(self) -> None:
         """Pacemaker leaves only after it has stopped all that it manages. Otherwise this node is fenced."""
