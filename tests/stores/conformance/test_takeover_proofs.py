@@ -83,6 +83,21 @@ def test_a_lease_that_is_only_missing_is_not_taken_over(cluster: Cluster, tmp_pa
 
 
 @pytest.mark.parametrize("cluster", ["etcd", "external", "sanlock"], indirect=True)
+def test_a_later_grant_is_the_only_trace_of_a_part_that_a_resumed_snapshot_has_lost(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    async def scenario(c: Cluster) -> None:
+        (one, notes), two = await holder_of_all(c, tmp_path), await c.boot("node-2")
+        await give_back(one, "b/p1")  # after the snapshot, which has the notes
+        await give_back(two, "b/p1")
+        await two.must_take("b/p3")
+        assert not await one.store.fences()
+        assert await proven(one, notes) == {"b/p1"}
+
+    play(cluster, scenario)
+
+
+@pytest.mark.parametrize("cluster", ["etcd", "external", "sanlock"], indirect=True)
 def test_after_a_restore_a_later_grant_counts_only_for_a_fenced_boot(cluster: Cluster, tmp_path: Path) -> None:
     async def scenario(c: Cluster) -> None:
         (one, notes), two = await holder_of_all(c, tmp_path), await c.boot("node-2")
