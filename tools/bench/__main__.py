@@ -7,8 +7,9 @@ It takes them in this order:
    (:mod:`tools.bench.counts`). The speed of the emulator changes none of these.
 2. The parts of a verdict that need no kernel. They only show which part could be the slow one.
 3. How the cost of each part grows with a site (:mod:`tools.scaling`).
-4. Times in virtual machines (:mod:`tools.bench.machines`), for work that needs a gate and a second node.
-5. A move and a failover under Pacemaker, with the gate and without.
+4. Elapsed times on disks with a latency, beside sanlock (:mod:`tools.bench.elapsed`).
+5. Times in virtual machines (:mod:`tools.bench.machines`), for work that needs a gate and a second node.
+6. A move and a failover under Pacemaker, with the gate and without.
 """
 
 from __future__ import annotations
@@ -36,13 +37,13 @@ from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.policy import parse
 from enforcer.policy.engine import PolicyVerdict, decide
 from enforcer.policy.rules import Policy
-from tools.bench import _pacemaker, counts, figures, machines, native, reserved
-from tools.scaling import audit, daemon, first_lease, fleet, policy, views, volumes
+from tools.bench import _pacemaker, counts, elapsed, figures, machines, native, reserved
+from tools.scaling import audit, daemon, fleet, policy, views, volumes
 from tools.scaling.curve import Curve
 
 ROOT = Path(__file__).resolve().parents[2]
 MANY_RULES = 200
-PARTS = ("native", "counts", "pieces", "curves", "lease", *machines.PARTS, "pacemaker")
+PARTS = ("native", "counts", "pieces", "curves", "elapsed", *machines.PARTS, "pacemaker")
 _WITH_MACHINES = ("counts", *machines.PARTS, "pacemaker")
 _WITH_LVMLOCKD = ("counts", "peer")
 
@@ -150,7 +151,7 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--no-curves", action="store_true", help="not how the cost grows with a site")
     made.add_argument("--only", nargs="+", choices=PARTS, metavar="PART", help=f"of these: {', '.join(PARTS)}")
     made.add_argument("--no-floor", action="store_true", help="not beside a daemon that does only what is required")
-    sizes = f"in each group, instead of {machines.MANY} for the part volumes and {machines.SOME} for others"
+    sizes = f"in each group, instead of {machines.MANY} for the part volumes and mostly {machines.SOME}"
     made.add_argument("--volumes", type=_at_least(2), metavar="N", help=f"so many volumes {sizes}")
     rounds = f"repeat each command on volumes so often, instead of {volumes.ROUNDS} times"
     made.add_argument("--rounds", type=_at_least(1), default=volumes.ROUNDS, metavar="N", help=rounds)
@@ -160,6 +161,12 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument(
         "--stores", nargs="+", choices=_pacemaker.STORES, default=_pacemaker.STORES, metavar="STORE", help=stores
     )
+    rows = f"for the part elapsed, only these of {', '.join(elapsed.ROWS)}"
+    made.add_argument("--rows", nargs="+", choices=elapsed.ROWS, default=elapsed.ROWS, metavar="ROW", help=rows)
+    latencies = "for the part elapsed, these latencies instead of each row's own"
+    made.add_argument("--latencies", nargs="+", type=_at_least(1), default=(), metavar="MS", help=latencies)
+    runs = f"for the part elapsed, compare with sanlock so often, instead of {elapsed.RUNS} times"
+    made.add_argument("--runs", type=_at_least(1), default=elapsed.RUNS, metavar="N", help=runs)
     return made
 
 
@@ -173,10 +180,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Returns the exit code."""
     options = parser().parse_args(arguments)
     parts = chosen(options)
-    needy = [part for part in parts if part in _WITH_LVMLOCKD]
-    if needy and not shutil.which("lvmlockd", path="/usr/sbin:/sbin"):
-        print(f"bench: the part {needy[0]} needs lvmlockd: python3 -m tools.lab.prerequisites bench", file=sys.stderr)
-        return 1
+    for part in parts:
+        if program := _missing(part):
+            print(f"bench: the part {part} needs {program}: python3 -m tools.lab.prerequisites bench", file=sys.stderr)
+            return 1
     found: dict[str, object] = {
         "schema": 2,
         "cpus": os.cpu_count(),
@@ -190,8 +197,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if "curves" in parts:
         found["curves"] = [asdict(curve) | {"tenfold": curve.tenfold} for curve in _curves()]
         views.main()
-    if "lease" in parts:
-        found["lease"] = _drawn([first_lease.figure()], "a lease on etcd")
+    if "elapsed" in parts:
+        print(f"\nElapsed time on disks with a latency\n{elapsed.HEADING}", flush=True)
+        sizes = elapsed.Sizes(options.volumes, options.latencies, options.runs)
+        rows = elapsed.measure(options.rows, sizes, partial(print, flush=True))
+        found["elapsed"] = [asdict(row) | {"ratio": row.ratio} for row in rows]
     if set(parts) & set(machines.PARTS):
         run = machines.Run(
             options.kernel, parts, options.volumes, options.rounds, with_floor=not options.no_floor, plugs=options.plugs
@@ -204,6 +214,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.json:
         options.json.write_text(line + "\n")
     return 0
+
+
+def _missing(part: str) -> str:
+    """Name a program that a part needs and this machine lacks, if there is one."""
+    if part in _WITH_LVMLOCKD and not shutil.which("lvmlockd", path="/usr/sbin:/sbin"):
+        return "lvmlockd"
+    return elapsed.missing() if part == "elapsed" else ""
 
 
 def _counted(parts: Sequence[str], series: str, count: int) -> object:

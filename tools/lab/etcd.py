@@ -83,6 +83,7 @@ class EtcdServer:
     election_ms: int = 1000  # etcd's default
     members: list[Member] = field(default_factory=list)
     options: tuple[str, ...] = ()  # more arguments for each member
+    sync_ms: int = 0  # each sync takes so much longer; with 0, etcd does not sync if it can do without
 
     def __post_init__(self) -> None:
         for number, port in enumerate(free_ports(self.size), 1):
@@ -133,7 +134,10 @@ class EtcdServer:
             *self.options,
             *more,
         ]
-        if _knows(program(), "--unsafe-no-fsync"):
+        if self.sync_ms:  # with -D, the process that is started stays etcd
+            slower = f"inject=fdatasync,fsync:delay_exit={self.sync_ms * 1000}"
+            command[:0] = ["strace", "-Dfqq", "--seccomp-bpf", "-o/dev/null", "-etrace=fdatasync,fsync", "-e", slower]
+        elif _knows(program(), "--unsafe-no-fsync"):
             command.append("--unsafe-no-fsync")
         member.process = process.start(command, self._log(member), self.workdir)
 

@@ -104,7 +104,8 @@ LIVES = ("bcache-tools", "cryptsetup-bin", "drbd-utils", "lvm2", "mdadm", "nvme-
 LOOKS = ("gdisk", "parted", "smartmontools")  # commands that only look at a disk
 SCREENS = ("chromium", "less", "tmux")  # what the views are looked at with
 PACKAGING = ("fish", "git", "lintian", "qemu-system-arm", "zsh")  # what tries the packages, and the object for arm64
-BENCH = ("lvm2", "lvm2-lockd", "sanlock")  # the peer that make bench compares with
+# The peers that make bench compares with, and what slows their disks down.
+BENCH = ("libnbd-bin", "lvm2", "lvm2-lockd", "nbdkit", "python3-sanlock", "sanlock", "strace")
 SETS = {
     "build": BUILD,
     "story": STORY,

@@ -133,10 +133,15 @@ class AskingGate(FakeGate):
 
     async def open(self, dev: DevNum) -> None:
         """Open a device for writing. The daemon must permit it."""
+        error = await self.try_open(dev)
+        assert not error, f"{dev} was refused"
+
+    async def try_open(self, dev: DevNum) -> int:
+        """Open a device for writing. Returns the errno, or 0."""
         self.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=1, unpermitted=1))
         reply = await self.ask(abi.Op.FILE_OPEN, dev=dev.to_kernel())
-        assert not reply.verdict, f"{dev} was refused"
-        self.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=1))
+        self.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=0 if reply.verdict else 1))
+        return -int(reply.verdict)
 
     async def mount(self, dev: DevNum, tgid: int = 0) -> int:
         """Mount an ext4. Returns the errno, or 0."""
@@ -149,10 +154,14 @@ class AskingGate(FakeGate):
             self.tell(abi.EventKind.MOUNT_DONE, dev, intent=reply.intent)
         return -int(reply.verdict)
 
-    async def close(self, dev: DevNum) -> None:
-        """End a use, and wait until its lease has gone."""
+    def end_use(self, dev: DevNum) -> None:
+        """End the only use of a device."""
         self.tables.ledger.put(dev.to_kernel(), abi.Ledger())
         self.tell(abi.EventKind.USE_END, dev)
+
+    async def close(self, dev: DevNum) -> None:
+        """End a use, and wait until its lease has gone."""
+        self.end_use(dev)
         await self.until(dev, abi.GuardState.FREE)
 
     async def until(self, dev: DevNum, state: abi.GuardState) -> None:

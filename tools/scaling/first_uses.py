@@ -207,17 +207,20 @@ async def _first_uses(server: Server, where: Path, count: int, elsewhere: int, l
     with loop.counting_requests():
         async with whole_daemon(server, where, count, elsewhere, luns=luns) as gate:
             with loop.stopped():
-                uses = [await loop.work_for(gate.open(_device(number, luns))) for number in range(count)]
+                uses = [await loop.work_for(gate.open(device(number, luns))) for number in range(count)]
                 if isinstance(server, str):
                     assert len(read_promises(where / "run")) == count, "not every lease promises a cut"
-                return uses, await loop.work_for(gate.close(_device(0, luns)))
+                return uses, await loop.work_for(gate.close(device(0, luns)))
 
 
 @contextlib.asynccontextmanager
 async def whole_daemon(
-    server: Server, where: Path, count: int, elsewhere: int, *, luns: bool = False
+    server: Server, where: Path, count: int, elsewhere: int, *, luns: bool = False, disks: Disks | None = None
 ) -> AsyncIterator[AskingGate]:
-    """Run a daemon that sees ``count`` free volumes or LUNs. Another node holds the next ``elsewhere``."""
+    """Run a daemon that sees ``count`` free volumes or LUNs. Another node holds the next ``elsewhere``.
+
+    ``disks``: empty ones, in place of those that answer at once.
+    """
     gate = AskingGate()
     for each in ("run", "state", "log", "policy.d"):
         (where / each).mkdir(parents=True)
@@ -227,24 +230,25 @@ async def whole_daemon(
         end_ns = boot_ns() + TTL_S * 10**9
         gate.tables.deadline.put(0, abi.Deadline(deadline_ns=end_ns))
         write_beat(where / "run", Beat(end_ns, os.getpid(), removes=True))
-        await put_together(_machine(where, joined, count + 2 * elsewhere, luns), gate.in_force(), Tasks(), stack)
+        start = _machine(where, joined, disks or Disks(where / "root"), count + 2 * elsewhere, luns)
+        await put_together(start, gate.in_force(), Tasks(), stack)
         if elsewhere and not isinstance(server, ControlPlane):  # there, a node learns of a lease when it asks
-            await gate.until(_device(count, luns), abi.GuardState.ELSEWHERE)
-        await gate.open(_device(0, luns))  # a daemon does some things only once
-        await gate.close(_device(0, luns))
+            await gate.until(device(count, luns), abi.GuardState.ELSEWHERE)
+        await gate.open(device(0, luns))  # a daemon does some things only once
+        await gate.close(device(0, luns))
         yield gate
 
 
-def _device(number: int, luns: bool) -> DevNum:
+def device(number: int, luns: bool) -> DevNum:
+    """The device of a LUN or a volume of ``whole_daemon``."""
     return DevNum(many_luns.MAJOR, number) if luns else map_of(number)
 
 
-def _machine(where: Path, joined: Joined, count: int, luns: bool) -> Start:
+def _machine(where: Path, joined: Joined, disks: Disks, count: int, luns: bool) -> Start:
     store = "[store]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in joined.settings.items())
     (where / "policy.d/50-san.toml").write_text(daemon.POLICY.replace("multi_attached = false", ""))
     lost = CUT if isinstance(joined.other, EtcdStore) else ""  # as its stand-in for the keeper has it
     (where / "enforcer.toml").write_text(daemon.SETTINGS.format(where=where) + store + lost)
-    disks = Disks(where / "root")
     if luns:
         machine = many_luns.make(disks.root, 0, mounted=0)
         for dev in many_luns.numbers(count):

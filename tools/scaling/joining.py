@@ -34,6 +34,7 @@ from tools.lab.sanlock import SanlockHosts, create
 Server = str | SanlockHosts | ControlPlane  # a text is the URL of an etcd
 TTL_S = 600  # nobody renews a session here
 WITHIN_S = 120
+IMAGE = "shared.img"  # the disk of the sanlock store, below ``where``; it is made unless it is there
 CUT = '[lost]\nhypervisor_pauses = "no"\ncut = "5s"\n'
 _TIERS = Tiers(cut_s=5)
 _OTHER = Holder("node-2", "boot-2", "session-2")
@@ -69,9 +70,10 @@ async def _etcd(url: str, cluster: str, run_dir: Path, stack: AsyncExitStack) ->
 
 
 async def _sanlock(hosts: SanlockHosts, cluster: str, where: Path, stack: AsyncExitStack) -> Joined:
-    image = where / "shared.img"
-    create(image)
-    os.truncate(image, area.Geometry(area.HOSTS, area.BODY_BYTES, 0, "").end)
+    image = where / IMAGE
+    if not image.exists():
+        create(image)
+        os.truncate(image, area.Geometry(area.HOSTS, area.BODY_BYTES, 0, "").end)
     await initialise.make(str(image), cluster, 1, hosts.host(1).socket)
     ours = Space(cluster, str(image), 1, 1)
     theirs = replace(ours, host_id=2)

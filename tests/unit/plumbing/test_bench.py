@@ -17,25 +17,27 @@ from tools.scaling import volumes
     ("words", "parts"),
     [
         ("", list(bench.PARTS)),
-        ("--no-machines", ["native", "pieces", "curves", "lease"]),
-        ("--no-machines --no-curves", ["native", "pieces", "lease"]),
+        ("--no-machines", ["native", "pieces", "curves", "elapsed"]),
+        ("--no-machines --no-curves", ["native", "pieces", "elapsed"]),
         ("--only volumes verdict", ["verdict", "volumes"]),
         ("--only counts native", ["native", "counts"]),
-        ("--only lease idle --no-machines", ["lease"]),
+        ("--only elapsed idle --no-machines", ["elapsed"]),
     ],
 )
 def test_the_options_choose_the_parts(words: str, parts: list[str]) -> None:
     assert bench.chosen(bench.parser().parse_args(words.split())) == parts
 
 
-@pytest.mark.parametrize("words", ["--only everything", "--volumes 1", "--volumes many", "--rounds 0"])
+@pytest.mark.parametrize(
+    "words", ["--only everything", "--volumes 1", "--volumes many", "--rounds 0", "--rows all", "--latencies 0"]
+)
 def test_a_wrong_option_ends_before_anything_is_measured(words: str) -> None:
     with pytest.raises(SystemExit) as ended:
         bench.main(words.split())
     assert ended.value.code == 2
 
 
-@pytest.mark.parametrize("words", ["", "--only counts", "--only peer"])
+@pytest.mark.parametrize("words", ["", "--only counts", "--only peer", "--only elapsed"])
 def test_a_missing_peer_is_named_before_anything_is_measured(
     words: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
