@@ -24,7 +24,7 @@ from tools.lab.kubernetes.programs import NoKubernetes
 class _Burst(NamedTuple):
     store: str
     latency_ms: int
-    count: int
+    disks: int
     luns: bool = False
 
 
@@ -93,7 +93,7 @@ def measure(names: Sequence[str], sizes: Sizes, say: Callable[[object], None]) -
     works = [_compare(compared, ms, sizes, say) for ms in sizes.latencies_ms or _LATENCIES_MS if compared]
     for burst in (burst for name, burst in _BURSTS.items() if name in names):
         for ms in sizes.latencies_ms or (burst.latency_ms,):
-            works.append(_burst(burst._replace(latency_ms=ms, count=sizes.volumes or burst.count)))
+            works.append(_burst(burst._replace(latency_ms=ms, disks=sizes.volumes or burst.disks)))
     rows: list[Row] = []
     for work in works:
         with asyncio.Runner(loop_factory=Loop) as runner:

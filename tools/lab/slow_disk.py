@@ -52,7 +52,7 @@ def slow_disk(place: Path, latency_ms: int) -> Iterator[SlowDisk]:
         pace.until(20, (place / "pid").exists, "nbdkit does not start")
         stack.callback(process.stop, process.start(["nbdfuse", "-C", "4", str(path), "--unix", str(socket)], log))
         pace.until(20, path.exists, "nbdfuse does not mount the disk: it needs root and /dev/fuse")
-        stack.callback(subprocess.run, ["umount", "--lazy", path.parent], check=False)
+        stack.callback(lambda: subprocess.run(["umount", "--lazy", path.parent], check=False))
         fd = os.open(path, os.O_RDONLY | os.O_DIRECT)
         stack.callback(os.close, fd)
         yield SlowDisk(path, fd)
