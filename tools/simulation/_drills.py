@@ -21,8 +21,8 @@ SILENCES = ("power", "away", "stopped")
 RESTARTS = ("restart", "kill-daemon", "kill-keeper", "reload")
 # The holder's session ends, and it returns: alone, during a takeover, or later than the others after an outage of all.
 LAPSES = ("lapse", "race", "outage")
-_MARGIN_S = 5.6  # "35.6 s at most", with a ttl of 30 s
-_MOVE_S = 2.0  # the holder waits a moment after a close
+MARGIN_S = 5.6  # "35.6 s at most", with a ttl of 30 s
+MOVE_S = 2.0  # the holder waits a moment after a close
 _OLDER_ARRAY_S = 5.0  # the lease of an array from before the gate goes with the next round
 _STOP_S = 30.0  # then systemd kills the daemon
 _LONG_S = 1000.0
@@ -228,7 +228,7 @@ class _Run:
     def _until_due(self) -> None:
         """Wait for the time that the manual promises. It counts from the holder's last sign of life."""
         sleep(0.1)  # a renewal may be on its way
-        sleep((self._site.etcd.session_end_s(self._boot.id) or world.now) + _MARGIN_S - world.now)
+        sleep((self._site.etcd.session_end_s(self._boot.id) or world.now) + MARGIN_S - world.now)
 
     # -- the endings -------------------------------------------------------------------------------------------------
 
@@ -261,7 +261,7 @@ class _Run:
         self._held.end()
         sleep(0 if self._drill.older else self._dice.choice((0, 0.1, 2)))
         is_older_array = self._drill.older and self._site.setup.stack == "md"
-        self._must_take(self._take(), "stuck", _OLDER_ARRAY_S if is_older_array else _MOVE_S)
+        self._must_take(self._take(), "stuck", _OLDER_ARRAY_S if is_older_array else MOVE_S)
 
     def _shut_down(self) -> None:
         """A node that shuts down in order needs no takeover."""
@@ -279,7 +279,7 @@ class _Run:
         self._holder.power_off()
         sleep(self._dice.choice((0, 3)))
         self._holder.power_on()
-        if not until(lambda: self._site.etcd.session_end_s(self._holder.boot.id), self._site.setup.ttl_s + _MARGIN_S):
+        if not until(lambda: self._site.etcd.session_end_s(self._holder.boot.id), self._site.setup.ttl_s + MARGIN_S):
             fail("no-session", f"{self._holder.boot.id} has no session, although that of its last boot is over")
         if self._drill.taker == self._drill.holder:
             sleep(QUIET_S)

@@ -15,6 +15,7 @@ from typing import Any
 
 from tools.simulation import _acts, _agents, disks, full_filesystems, network
 from tools.simulation._drills import LAPSES, RESTARTS, SILENCES, Drill
+from tools.simulation.bursts import VOLUMES, Burst, plan_bursts
 from tools.simulation.copies import Restore, plan_restore
 from tools.simulation.depositions import Deposition, plan_depositions
 from tools.simulation.episodes import EPISODES
@@ -43,12 +44,16 @@ class Plan:
     episode: str = ""  # after the steps too
     depositions: tuple[Deposition, ...] = ()  # after the drills
     restore: Restore | None = None  # last of all
+    bursts: tuple[Burst, ...] = ()  # between the drills and the depositions
 
 
 def make(seed: int, **fixed: Any) -> Plan:
     """The last digit of a seed says its kind. ``fixed``: the fields of the setup that the seed does not choose."""
     plan = _of_luns(seed, fixed)
     plan = replace(plan, depositions=plan_depositions(seed, plan.setup), restore=plan_restore(seed, plan.setup))
+    if plan.setup.stack == "volumes" and not plan.episode:
+        setup = replace(plan.setup, volumes=fixed.get("volumes", VOLUMES))
+        plan = replace(plan, setup=setup, bursts=plan_bursts(seed, setup))
     if plan.setup.ruled:
         return plan
     dice = random.Random(f"nameless {seed}")

@@ -79,5 +79,5 @@ def _show_shrunk(plan: plans.Plan, judge: str) -> None:
     plan = runs.shrink(plan, judge)
     print(runs.run(runs.story_of(plan), plan.setup, plan.seed).trace)
     print(f"These steps are enough for {judge}, with {plan.setup}:")
-    for step in (*plan.steps, *plan.drills, *plan.depositions, *filter(None, [plan.restore])):
+    for step in (*plan.steps, *plan.drills, *plan.bursts, *plan.depositions, *filter(None, [plan.restore])):
         print(f"  {step!r}")

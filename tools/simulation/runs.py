@@ -24,6 +24,7 @@ from enforcer.linux.descriptors import pidfd_open
 from tools.simulation import _acts, copies, system
 from tools.simulation._drills import hold_drill
 from tools.simulation._quiet import settle
+from tools.simulation.bursts import hold_burst
 from tools.simulation.depositions import depose
 from tools.simulation.episodes import EPISODES
 from tools.simulation.plans import Plan
@@ -154,6 +155,8 @@ def story_of(plan: Plan) -> Callable[[Site], None]:
             settle(site)
         for drill in (drill for drill in plan.drills if not drill.older):
             hold_drill(site, drill)
+        for burst in plan.bursts:
+            hold_burst(site, burst)
         for deposition in plan.depositions:
             depose(site, deposition)
         if restore:
@@ -191,11 +194,13 @@ def shrink(plan: Plan, judge: str) -> Plan:
         plan = replace(plan, restore=None)
     if plan.depositions and judge in run(story_of(replace(plan, depositions=())), plan.setup, plan.seed).complaints:
         plan = replace(plan, depositions=())
+    if plan.bursts and judge in run(story_of(replace(plan, bursts=())), plan.setup, plan.seed).complaints:
+        plan = replace(plan, bursts=())
     for drill in plan.drills:
         fewer = replace(plan, drills=tuple(each for each in plan.drills if each is not drill))
         if judge in run(story_of(fewer), plan.setup, plan.seed).complaints:
             plan = fewer
-    if (plan.drills or plan.depositions) and judge in run(
+    if (plan.drills or plan.bursts or plan.depositions) and judge in run(
         story_of(replace(plan, steps=())), plan.setup, plan.seed
     ).complaints:
         return replace(plan, steps=())
