@@ -40,6 +40,7 @@ from enforcer.model.clean_release import CleanRelease
 from enforcer.model.clock import boot_ns
 from enforcer.model.lease import Claim, Granted
 from enforcer.model.resource import DevNum, ResourceId
+from enforcer.workflow.leasing import _peer_uses
 from tools.lab.etcd import EtcdServer
 from tools.lab.kubernetes.control_plane import ControlPlane
 from tools.lab.kubernetes.programs import NoKubernetes
@@ -167,7 +168,8 @@ class _CountingLoop(Loop):
         """No timer is due within, unless that takes so long that something must hang."""
         self._stopped_s = time.monotonic()
         try:
-            yield
+            with mock.patch.object(_peer_uses, "CURRENT_S", WITHIN_S):  # the last round ages by the boot clock
+                yield
         finally:
             self._stopped_s = -math.inf
 
