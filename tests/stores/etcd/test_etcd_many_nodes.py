@@ -192,6 +192,7 @@ def test_what_has_not_changed_is_not_published_again(quiet_cluster: Cluster) -> 
     async def scenario(c: Cluster) -> None:
         one, two = await c.boot("node-1"), await c.boot("node-2")
         await one.store.publish(LUNS, "d")
+        await two.store.look()  # from its answer on this node watches, which the next one shows
         before = await two.store.look()
         await one.store.publish(LUNS, "d")
         assert await two.store.look() is before, "nobody has to read anything again"
