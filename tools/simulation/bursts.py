@@ -23,6 +23,7 @@ VOLUMES = 6
 _LONG_S = 1000.0
 _USES = ("mount", "mount", "fsconfig", "open", "open", "fsck")
 _OF_WRITES = ("lost-answers", "lost-answers", "late-answers", "late-writes", "stuck-writes", "repeats")
+_NTH = {"sectors": (2, 3, 4, 6, 8), "flush": (1, 2, 3, 4), "release": (1, 2, 3, 3)}
 
 
 class Burst(NamedTuple):
@@ -59,7 +60,7 @@ def plan_bursts(seed: int, setup: Setup) -> tuple[Burst, ...]:
 
 def _fault(dice: random.Random, node: int, cue: str) -> Step:
     """Plan a fault at a cue. The first caller is served alone, so it is mostly not the first such moment."""
-    nth = dice.choice({"sectors": (2, 4, 6, 8, 12), "flush": (1, 2, 3, 4)}.get(cue, (1, 2, 2, 2)))
+    nth = dice.choice(_NTH.get(cue, (1, 2, 2, 2)))
     step = Step("kill-daemon", node, 0.5, cue=cue, cue_node=node, nth=nth, size_s=dice.choice((0.3, 1, 4)))
     if dice.random() < 0.35:
         return step._replace(lag_s=dice.choice((0, 0.003, 0.01)))
