@@ -117,19 +117,20 @@ def select(data: Mapping[str, object], name: str) -> dict[str, object]:
     """The part of the answer that concerns a device, a LUN, a pool, or a node."""
     from enforcer.cli.leased_pools import pools_of
     from enforcer.model.lease_names import name_of
-    from enforcer.model.resource import ResourceId
+    from enforcer.model.resource import ResourceId, Resources
     from enforcer.policy import spellings
 
     devices = _devices(data, name)
     resources = [ResourceId.parse(r) for device in devices for r in texts(device, "resources")]
     resources += map(ResourceId.parse, spellings.meaning(name).surely)
+    meant = Resources(resources)
     leases = [
         lease
         for lease in mappings(data, "leases")
         if name in (text(mapping(lease, "holder"), "node"), name_of(ResourceId.parse(text(lease, "resource"))))
         or text(mapping(lease, "facts"), "target") in {name, name.rstrip("/")} - {""}
         or any(name in (pool.name, pool.id, str(pool.resource)) for pool in pools_of(lease))
-        or any(ResourceId.parse(text(lease, "resource")).meets(resource) for resource in resources)
+        or meant.meet(ResourceId.parse(text(lease, "resource")))
     ]
     luns = {resource.lun for resource in resources}
     nodes = [

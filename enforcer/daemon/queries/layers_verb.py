@@ -14,7 +14,7 @@ from dataclasses import asdict, replace
 from enforcer.cluster.store import LeaseStore
 from enforcer.cluster.view import ClusterView, Use
 from enforcer.daemon.control import Answer
-from enforcer.daemon.queries.own_devices import OnLuns, OwnDevices, _Places, by_lun
+from enforcer.daemon.queries.own_devices import OwnDevices, StoredLeases, _Places
 from enforcer.daemon.reporting import report
 from enforcer.model.errors import EnforcerError, UsageError
 from enforcer.model.escape import for_terminal
@@ -53,7 +53,7 @@ class LayersVerb:
     async def _layers(self, chosen: Sequence[Known]) -> list[Answer]:
         try:
             leases = await self._store.leases()
-            stored: OnLuns | None = by_lun(await self._places(leases) if self._places else leases)
+            stored: StoredLeases | None = StoredLeases(await self._places(leases) if self._places else leases)
             trouble = ""
         except EnforcerError as error:
             stored, trouble = None, str(error)

@@ -3,28 +3,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 from enforcer.daemon.own_session import OwnSession
 from enforcer.daemon.reporting import report
 from enforcer.kernel.abi import GuardState
 from enforcer.kernel.tables import Tables
 from enforcer.model.lease import HeldLease
+from enforcer.model.resource import ResourceId
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.inspection.layers import Layers
 from enforcer.workflow.leasing.leases import Leases
 
 _Places = Callable[[Sequence[HeldLease]], Awaitable[tuple[HeldLease, ...]]]  # adds their mount points
-OnLuns = Mapping[str, Sequence[HeldLease]]  # LUN -> its leases
 
 
-def by_lun(leases: Iterable[HeldLease]) -> OnLuns:
-    """All leases of a store, for :meth:`OwnDevices.layers`."""
-    found: dict[str, list[HeldLease]] = {}
-    for held in leases:
-        found.setdefault(held.lease.resource.lun, []).append(held)
-    return found
+class StoredLeases:
+    """All leases of a store. To find those of one volume costs no more if its LUN has many."""
+
+    def __init__(self, leases: Iterable[HeldLease]) -> None:
+        self._all = list(leases)
+        self._exactly: dict[ResourceId, list[int]] = {}
+        self._within: dict[ResourceId, list[int]] = {}
+        for number, held in enumerate(self._all):
+            self._exactly.setdefault(held.lease.resource, []).append(number)
+            for whole in held.lease.resource.wholes():
+                self._within.setdefault(whole, []).append(number)
+
+    def meeting(self, resources: Iterable[ResourceId]) -> tuple[HeldLease, ...]:
+        """List the leases that meet one of these resources, LUN by LUN, and in the store's order."""
+        by_lun: dict[str, set[int]] = {}
+        for resource in resources:
+            around = (self._exactly.get(whole, ()) for whole in resource.wholes())
+            by_lun.setdefault(resource.lun, set()).update(self._within.get(resource, ()), *around)
+        return tuple(self._all[number] for numbers in by_lun.values() for number in sorted(numbers))
 
 
 class OwnDevices:
@@ -42,20 +55,16 @@ class OwnDevices:
         self.devices, self.leases, self.here = devices, leases, here
         self._tables, self._session = tables, session
 
-    def layers(self, known: Known, stored: OnLuns | None) -> Layers:
+    def layers(self, known: Known, stored: StoredLeases | None) -> Layers:
         """One device, for :func:`compare`. ``stored``: the leases of all devices, or None if the store is silent."""
         it = known.device
         entry = self._tables.guard.get(it.dev.to_kernel())
-        met = None
-        if stored is not None:
-            near = [h for lun in dict.fromkeys(r.lun for r in it.resources) for h in stored.get(lun, ())]
-            met = tuple(h for h in near if any(h.lease.resource.meets(own) for own in it.resources))
         return Layers(
             it.name,
             self.here,
             it.resources,
             known.guarding.guarded and not known.guarding.audit,
-            met,
+            stored.meeting(it.resources) if stored is not None else None,
             (GuardState(entry.state) if entry is not None else GuardState.UNKNOWN).name.lower(),
             int(entry.token) if entry is not None else 0,
             self._session.left_s(),

@@ -9,7 +9,7 @@ from dataclasses import replace
 from enforcer.cluster.store import LeaseStore, look, look_nearby
 from enforcer.cluster.view import ClusterView
 from enforcer.daemon.control import Answer
-from enforcer.daemon.queries.own_devices import OwnDevices, _Places, by_lun
+from enforcer.daemon.queries.own_devices import OwnDevices, StoredLeases, _Places
 from enforcer.daemon.reporting import report
 from enforcer.daemon.reporting.report import Disagreement
 from enforcer.model.errors import EnforcerError
@@ -117,10 +117,10 @@ class Who:
         by_luns += [(held.lease.resource.lun, said) for held in stored for said in report.kept([held], own.leases.kept)]
         found += [Disagreement(said, (lun,)) for lun, said in by_luns]
         found += [Disagreement(said, luns, path) for path, luns, said in own.leases.paths.astray_luns()]
-        on_luns = by_lun(stored)
+        leases = StoredLeases(stored)
         reported = Resources(use.resource for use in self._conflicts.known if use.boot_id == self._me.boot_id)
         async for known in in_portions(own.devices.known.values()):
-            layers = own.layers(known, on_luns)
+            layers = own.layers(known, leases)
             if any(map(reported.meet, known.device.resources)):  # the line of its stack says that it lacks a lease
                 layers = replace(layers, enforced=False)
             found += [Disagreement(said, device=known.device.name) for said in compare(layers)]

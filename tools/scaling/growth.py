@@ -1,0 +1,116 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Counts the Python calls of queries by the volumes of one LUN, and of the daemon's start by its exports.
+
+python -m tools.scaling.growth [SIZE ...]
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import io
+import sys
+import tempfile
+from pathlib import Path
+from typing import Final, NamedTuple, cast
+
+from enforcer import settings
+from enforcer.cli.main import main
+from enforcer.daemon.assembly import put_together
+from enforcer.daemon.core import Start
+from enforcer.daemon.tasks import Tasks
+from enforcer.kernel.abi import GuardState
+from tools.lab.etcd import EtcdServer
+from tools.rig import many_luns
+from tools.rig.disks import Disks
+from tools.rig.gate import AskingGate
+from tools.rig.group import map_of, place_of
+from tools.scaling import daemon
+from tools.scaling.first_uses import Work, _calls_counted, _CountingLoop, whole_daemon
+
+QUERIES: Final = ("who", "who {lun}", "who vg:* --json", "who --cluster", "metrics", "status", "top --file {log}")
+
+
+class Calls(NamedTuple):
+    """The Python calls for one query."""
+
+    daemon: int
+    command: int
+
+
+def queries(url: str, where: Path, volumes: int) -> dict[str, Calls]:
+    """Count each query on a node that holds so many volumes of a LUN. Another node holds as many."""
+    with asyncio.Runner(loop_factory=_CountingLoop) as runner:
+        return runner.run(_queries(url, where, volumes))
+
+
+async def _queries(url: str, where: Path, volumes: int) -> dict[str, Calls]:
+    loop = cast(_CountingLoop, asyncio.get_running_loop())
+    names = {"lun": place_of(0)[0].lun, "log": where / "empty.jsonl"}
+    with loop.counting_requests():
+        async with whole_daemon(url, where, volumes, volumes) as gate:
+            (where / "empty.jsonl").touch()
+            for number in range(volumes):
+                await gate.open(map_of(number))
+            found = {}
+            for query in QUERIES:
+                words = [*query.format_map(names).split(), "--socket", str(where / "run/control.sock")]
+                with loop.stopped():
+                    await _counted(words)  # the first run imports modules, and fills caches
+                    found[query] = await _counted(words)
+            return found
+
+
+async def _counted(words: list[str]) -> Calls:
+    own = Work()
+
+    def run() -> None:
+        with contextlib.redirect_stdout(io.StringIO()) as out, _calls_counted(own):
+            main(words)
+        assert out.getvalue(), f"{words} has printed nothing"
+
+    work = await cast(_CountingLoop, asyncio.get_running_loop()).work_for(asyncio.to_thread(run))
+    return Calls(work.calls, own.calls)
+
+
+def start_with_exports(where: Path, exports: int) -> int:
+    """Count a first start on a node whose LUNs LIO exports, until each has a lease."""
+    machine = many_luns.make(where / "root", exports, mounted=0)
+    for dev in many_luns.numbers(exports):
+        place = f"sys/kernel/config/target/core/iblock_{dev.minor}/lun"
+        machine.write(f"{place}/info", f"Status: ACTIVATED\n        Major: {dev.major} Minor: {dev.minor}\n")
+        machine.write(f"{place}/enable", "1\n")
+    for each in ("run", "state", "log", "policy.d"):
+        (where / each).mkdir()
+    (where / "policy.d/50-san.toml").write_text(daemon.POLICY)
+    (where / "enforcer.toml").write_text(daemon.SETTINGS.format(where=where))
+    with asyncio.Runner(loop_factory=_CountingLoop) as runner:
+        return runner.run(_start(where, exports))
+
+
+async def _start(where: Path, exports: int) -> int:
+    gate, root = AskingGate(), where / "root"
+    start = Start(settings.load(where / "enforcer.toml"), pinned=False, root=root, disks=Disks(root))
+    async with contextlib.AsyncExitStack() as stack:
+
+        async def until_leased() -> None:
+            await put_together(start, gate.in_force(), Tasks(), stack)
+            for dev in many_luns.numbers(exports):
+                await gate.until(dev, GuardState.LIVE)
+
+        return (await cast(_CountingLoop, asyncio.get_running_loop()).work_for(until_leased())).calls
+
+
+def _print_all(sizes: list[int]) -> None:
+    with tempfile.TemporaryDirectory(prefix="enforcer-") as place, contextlib.ExitStack() as stack:
+        etcd = EtcdServer(Path(place))
+        stack.callback(etcd.stop)
+        etcd.start()
+        for size in sizes:
+            for query, calls in queries(etcd.url, Path(place, f"volumes-{size}"), size).items():
+                print(f"2 x {size} volumes, {query}: daemon {calls.daemon:,}, command {calls.command:,}")
+            print(f"{size} exports, start: {start_with_exports(Path(place, f'exports-{size}'), size):,}", flush=True)
+
+
+if __name__ == "__main__":
+    _print_all([*map(int, sys.argv[1:])] or [50, 400])
