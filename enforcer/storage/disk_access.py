@@ -145,7 +145,7 @@ class DiskAccess:
 
     def uses(self) -> dict[DevNum, Usage]:
         """What is in use on this node, as ``usage.scan`` finds it. The event loop asks ``looks`` instead."""
-        return scan(self.root, partial(gate_questions.claimant, self.root), self._exported.find, self._stats)
+        return scan(self.root, partial(gate_questions.claimant, self.root), self._exported, self._stats)
 
     def _uses_and_written(self) -> dict[DevNum, Usage]:
         """No list shows a mapping of a closed file, or a file that only io_uring has."""

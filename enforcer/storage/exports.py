@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import re
@@ -24,6 +25,7 @@ _FILE = re.compile(rb"\bFile: (.*)  Size: [0-9]+  Mode: ")
 class Export:
     """One backstore of LIO, or one namespace of nvmet."""
 
+    place: Path  # its directory in configfs
     name: str  # escaped
     path: bytes  # as the administrator gave it; it may lead elsewhere by now
     dev: DevNum | None = None  # if the kernel tells it
@@ -41,56 +43,78 @@ class ExportedDevices:
         self._root = root
         self._is_open = is_open
         self._before: dict[tuple[str, bytes], DevNum] = {}  # by name and path
+        self._places: dict[DevNum, tuple[str, Path]] = {}  # the target and the directory of each device's export
 
     def find(self) -> dict[DevNum, str]:
         """Each device, and its export as in "LIO as iblock_0/lun". Never raises."""
         before = {key: dev for key, dev in self._before.items() if self._is_open(dev)}
         found = dict[tuple[str, bytes], DevNum]()
+        places = dict[DevNum, tuple[str, Path]]()
         for target, listed in (("LIO", of_lio), ("nvmet", of_nvmet)):
             try:
                 for export in (each for each in listed(self._root) if each.enabled):
-                    key = (f"{target} as {export.name}", export.path)
+                    key = _key(target, export)
                     dev = export.dev or before.get(key) or self._behind(export.path)
                     if dev is not None:
-                        found[key] = dev
+                        found[key], places[dev] = dev, (target, export.place)
             except Unreadable as error:
                 log.error("the exports of %s cannot be listed, so one of them may have no lease: %s", target, error)
                 found = before | found
-        self._before = found
+        self._before, self._places = found, places
         return {dev: name for (name, _), dev in found.items()}
+
+    def find_again(self, dev: DevNum) -> str:
+        """Name the export of one device, or return "". All are listed only if the last one is gone. Never raises."""
+        with contextlib.suppress(Unreadable):
+            if last := self._places.get(dev):
+                target, place = last
+                export = _backstore(place) if target == "LIO" else _namespace(place)
+                if export and export.enabled:
+                    key = _key(target, export)
+                    if export.dev == dev or (not export.dev and self._before.get(key) == dev and self._is_open(dev)):
+                        return key[0]
+        return self.find().get(dev, "")
 
     def _behind(self, path: bytes) -> DevNum | None:
         """The device that a path leads to. If nobody has that open, the path was moved, and the export has another."""
         return next(filter(self._is_open, mounts.node(self._root, path)), None)
 
 
-def of_lio(root: Path) -> Iterator[Export]:
-    """List the backstores. Raises Unreadable.
+def _key(target: str, export: Export) -> tuple[str, bytes]:
+    return f"{target} as {export.name}", export.path
 
-    ``info`` has the device's number, or a file's path (target_core_iblock.c, target_core_file.c).
-    """
+
+def of_lio(root: Path) -> Iterator[Export]:
+    """List the backstores. Raises Unreadable."""
     core = root / "sys/kernel/config/target/core"
     for adapter in (name for name in children(core) if "_" in name):
-        for name in children(core / adapter):
-            place = core / adapter / name
-            info = read_bytes(place / "info")
-            if not info:
-                continue
-            file = _FILE.search(info)
-            number = _NUMBER.match(info.rpartition(b"\n        ")[2])
-            dev = DevNum(int(number[1]), int(number[2])) if number and int(number[1]) else None
-            path = file[1] if file else _line(place / "udev_path")
-            yield Export(_shown(f"{adapter}/{name}"), path, dev, _line(place / "enable") == b"1")
+        yield from filter(None, (_backstore(core / adapter / name) for name in children(core / adapter)))
+
+
+def _backstore(place: Path) -> Export | None:
+    """Read one. ``info`` has the device's number, or a file's path (target_core_iblock.c, target_core_file.c)."""
+    info = read_bytes(place / "info")
+    if not info:
+        return None
+    file = _FILE.search(info)
+    number = _NUMBER.match(info.rpartition(b"\n        ")[2])
+    dev = DevNum(int(number[1]), int(number[2])) if number and int(number[1]) else None
+    path = file[1] if file else _line(place / "udev_path")
+    return Export(place, _shown(f"{place.parent.name}/{place.name}"), path, dev, _line(place / "enable") == b"1")
 
 
 def of_nvmet(root: Path) -> Iterator[Export]:
     """List the namespaces that are enabled (drivers/nvme/target/configfs.c). Raises Unreadable."""
     subsystems = root / "sys/kernel/config/nvmet/subsystems"
     for subsystem in children(subsystems):
-        for number in children(subsystems / subsystem / "namespaces"):
-            place = subsystems / subsystem / "namespaces" / number
-            if _line(place / "enable") == b"1":
-                yield Export(_shown(f"{subsystem} namespace {number}"), _line(place / "device_path"))
+        namespaces = subsystems / subsystem / "namespaces"
+        yield from filter(None, (_namespace(namespaces / number) for number in children(namespaces)))
+
+
+def _namespace(place: Path) -> Export | None:
+    if _line(place / "enable") != b"1":
+        return None
+    return Export(place, _shown(f"{place.parents[1].name} namespace {place.name}"), _line(place / "device_path"))
 
 
 def _line(attribute: Path) -> bytes:

@@ -27,6 +27,7 @@ from enforcer.model.escape import from_bytes
 from enforcer.model.files import ASK_THEIR_SERVER, cached_stat
 from enforcer.model.resource import DevNum
 from enforcer.storage import mounts, nodes
+from enforcer.storage.exports import ExportedDevices
 from enforcer.storage.gate_questions import Claimant
 from enforcer.storage.mounts import Mount
 from enforcer.storage.sysfs import Unreadable, all_devices, children, device_dir, linked_devices, read_dev
@@ -113,7 +114,7 @@ class Stats:
 def scan(
     root: Path = Path("/"),
     claimant: Callable[[DevNum], Claimant] = lambda _: Claimant.NOBODY,
-    exported: Callable[[], Mapping[DevNum, str]] = dict,
+    exported: ExportedDevices | None = None,
     stats: Stats | None = None,
 ) -> dict[DevNum, Usage]:
     """Everything in use, by device; devices without a use are left out.
@@ -153,8 +154,9 @@ def scan(
                 usage(dev, partial(_holders_again, root, dev)).holders = holders
     except Unreadable:
         pass
-    for dev, export in exported().items():
-        usage(dev, partial(_export_again, exported, dev)).export = export
+    if exported is not None:
+        for dev, export in exported.find().items():
+            usage(dev, partial(_export_again, exported, dev)).export = export
     for dev, writer, descriptor in _writers(processes, tables, stats or Stats()):
         usage(dev, partial(_writer_again, descriptor, dev, writer)).writers.append(writer)
     for dev in claimed - found.keys():
@@ -195,8 +197,8 @@ def _holders_again(root: Path, dev: DevNum) -> Usage:
     return Usage(holders=_holders(root, dev))
 
 
-def _export_again(exported: Callable[[], Mapping[DevNum, str]], dev: DevNum) -> Usage:
-    return Usage(export=exported().get(dev, ""))
+def _export_again(exported: ExportedDevices, dev: DevNum) -> Usage:
+    return Usage(export=exported.find_again(dev))
 
 
 def _claim_again(root: Path, dev: DevNum, claimant: Callable[[DevNum], Claimant]) -> Usage:

@@ -20,7 +20,7 @@ STATUS = "Status: ACTIVATED  Max Queue Depth: 0  SectorSize: 512  HwMaxSectors: 
 
 def _found(san: Machine, claims: dict[DevNum, Claimant] | None = None) -> dict[DevNum, str]:
     exported = ExportedDevices(san.root, lambda _: True)
-    found = usage.scan(san.root, lambda dev: (claims or {}).get(dev, Claimant.NOBODY), exported.find)
+    found = usage.scan(san.root, lambda dev: (claims or {}).get(dev, Claimant.NOBODY), exported)
     return {dev: used.sentence() for dev, used in found.items()}
 
 
@@ -96,3 +96,25 @@ def test_an_export_keeps_its_device_wherever_its_path_leads_later(
     assert exported.find() == {}, "no export has a device that is not open"
     opened.add(SDD)
     assert list(exported.find()) == path_leads_to, "it was disabled and enabled again"
+
+
+@pytest.mark.parametrize("target", ["LIO", "nvmet"])
+def test_an_export_is_read_again_without_the_others(san: Machine, monkeypatch: pytest.MonkeyPatch, target: str) -> None:
+    def export(name: str, dev: DevNum, enabled: int = 1) -> None:
+        place = f"target/core/iblock_0/{name}" if target == "LIO" else f"nvmet/subsystems/{name}/namespaces/1"
+        info = f"{STATUS}iBlock device: sd\n        Major: {dev.major} Minor: {dev.minor}"
+        for file, text in {"info": info, "device_path": dev, "enable": enabled}.items():
+            san.write(f"sys/kernel/config/{place}/{file}", f"{text}\n")
+
+    monkeypatch.setattr(mounts, "node", lambda _root, path: [DevNum.parse(path.decode())])
+    export("one", SDC)
+    exported = ExportedDevices(san.root, lambda _: True)
+    used = usage.scan(san.root, exported=exported)[SDC]
+    with monkeypatch.context() as patch:
+        patch.setattr(exported, "find", pytest.fail)
+        assert list(usage.read_again(used)) == [used]
+    export("one", SDC, enabled=0)
+    export("two", SDC)
+    assert ["two" in each.export for each in usage.read_again(used)] == [True], "another export has the device now"
+    export("two", SDD)
+    assert list(usage.read_again(used)) == [usage.Usage()]
