@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 import sys
 
-from enforcer.model.places import AUDIT_LOG, CONTROL_SOCKET
+from enforcer.model.places import AUDIT_LOG, CONTROL_SOCKET, SETTINGS_FILE
 
 TYPE_CHECKING = False  # typing itself would take a third of an interpreter's start
 if TYPE_CHECKING:
@@ -29,10 +29,9 @@ def audit_log() -> str:
 
 def directories(config: str | Path | None = None) -> dict[str, str] | None:
     """Read [paths] alone, so that a mistake elsewhere hides no running daemon. None if the file cannot be read."""
-    from enforcer import settings
     from enforcer.policy.document import parse_bytes, read_bytes
 
-    file = str(config or settings.DEFAULT_PATH)
+    file = str(config or SETTINGS_FILE)
     content = read_bytes(file, []) if os.path.lexists(file) else b""
     if content is None or (document := parse_bytes(content, file)).problems:
         return None

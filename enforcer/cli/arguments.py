@@ -54,8 +54,11 @@ class _TopParser(Parser):
         return super().format_help().replace("\n  VERB\n", f"\n  VERB\n{block}")
 
 
-def parser() -> Parser:
-    """The whole command line. ``verb`` of its result names the module of ``enforcer.cli.verbs`` to run."""
+def parser(first_word: str = "") -> Parser:
+    """The whole command line. ``verb`` of its result names the module of ``enforcer.cli.verbs`` to run.
+
+    If the first word that was typed is a verb, the others are left out, because their parsers take long to build.
+    """
     common = Parser(add_help=False, argument_default=SUPPRESS)
     common.add_argument("--socket", type=path, metavar="PATH", help="the daemon's socket, if not the one in run_dir")
     common.add_argument("--debug", action="store_true", help="show tracebacks")
@@ -68,7 +71,8 @@ def parser() -> Parser:
     top.add_argument("--version", action="version", version=f"enforcer {__version__}")
     top.anywhere = ("--socket", "--debug")
     verbs = top.add_subparsers(dest="verb", metavar="VERB", required=True, parser_class=Parser)
-    for name, (summary, example, arguments) in VERBS.items():
+    for name in [first_word] if first_word in VERBS else VERBS:
+        summary, example, arguments = VERBS[name]
         verb = verbs.add_parser(
             name,
             description=summary[:1].upper() + summary[1:] + ".",

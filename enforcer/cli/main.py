@@ -12,6 +12,7 @@ from enforcer.model.interrupt import INTERRUPTED, quiet_interrupt
 
 with quiet_interrupt():
     import errno
+    import gc
     import importlib
     import os
     import sys
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
     from enforcer.cli.verbs import Verb
 
+_BETWEEN_COLLECTIONS = 100_000  # new objects; imports and batches of records make many, but no garbage
 _HINTS = {
     errno.ENOSPC: "make room on that filesystem; df -h and df -i show which is full",
     errno.EDQUOT: "make room, or raise the quota",
@@ -36,13 +38,22 @@ _HINTS = {
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run one verb; returns the exit code."""
+    """Run one verb; returns the exit code. Without ``arguments``, the verb is all that this process does."""
+    if arguments is not None:
+        return _run(arguments)
+    gc.set_threshold(_BETWEEN_COLLECTIONS)
+    code = _run(sys.argv[1:])
+    gc.freeze()  # or Python's exit would search all modules for garbage
+    return code
+
+
+def _run(arguments: Sequence[str]) -> int:
     if sys.stdout is None:  # closed by the caller; each write to this stand-in fails with EBADF
         sys.stdout = os.fdopen(os.open(os.devnull, os.O_RDONLY), "w")
     debug = False
     try:
         with quiet_interrupt():
-            options = parser().parse_args(arguments)
+            options = parser(*arguments[:1]).parse_args(arguments)
             debug = bool(getattr(options, "debug", False))
             if "socket" not in options and options.verb != "version":
                 from enforcer.cli._places import control_socket

@@ -13,7 +13,7 @@ from rich.text import Text
 from enforcer.audit.loose import mapping, mappings, number, text, texts
 from enforcer.audit.sentence import local
 from enforcer.audit.view import parse_time
-from enforcer.cli import _doubt, advice, finding_lines
+from enforcer.cli import _doubt, advice
 from enforcer.cli._liveness import liveness
 from enforcer.cli.narrow import NarrowTable
 from enforcer.cli.words import Explanation, waiting_caller
@@ -48,6 +48,8 @@ def explanation(found: Explanation, effect: str) -> list[Table | Text]:
 
 def status_grid(data: Mapping[str, object], *, counters: bool = True) -> list[Table | Text]:
     """``status``: one screen, troubles last, where the eye ends."""
+    from enforcer.cli import finding_lines
+
     store, kernel, keeper = mapping(data, "store"), mapping(data, "kernel"), mapping(data, "keeper")
     grid = Table.grid(padding=(0, 2, 0, 0))
     grid.add_column(style="dim", no_wrap=True)

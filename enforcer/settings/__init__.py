@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from enforcer.linux import atomic_file
+from enforcer.model.places import SETTINGS_FILE
 from enforcer.policy.document import Document, LocatedErrors, Problem, parse_bytes, read_bytes
 from enforcer.policy.fields import Fields
 from enforcer.settings import _terms, membership, unused
@@ -72,7 +73,7 @@ __all__ = [
     "paths_for_repair",
 ]
 
-DEFAULT_PATH = "/etc/enforcer/enforcer.toml"
+DEFAULT_PATH = SETTINGS_FILE
 _FILES_OF_STORE = ("ca", "cert", "key", "password_file", "token_file", "exec_file")
 
 

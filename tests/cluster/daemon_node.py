@@ -145,11 +145,12 @@ async def daemon(devices: list[str]) -> None:
 def command(words: list[str]) -> int:
     from enforcer import settings
     from enforcer._planning import this_node
+    from enforcer.cli import _places
     from enforcer.cli.main import main
     from enforcer.storage import disk_access
     from tools.rig.disks import Disks
 
-    settings.DEFAULT_PATH = SETTINGS
+    settings.DEFAULT_PATH = _places.SETTINGS_FILE = SETTINGS
     this_node.look.__defaults__ = (MACHINE, *this_node.look.__defaults__[1:])
     disk_access.DiskAccess = lambda *_, **__: Disks(MACHINE)
     return main(words)

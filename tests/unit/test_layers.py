@@ -149,6 +149,7 @@ SMALL = {
         "enforcer.model.deadlines",
         "enforcer.model.findings",
         "enforcer.model.left_out",
+        "enforcer.model.places",
         "enforcer.lost._eviction",
         "enforcer.lost.options",
     }

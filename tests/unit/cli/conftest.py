@@ -26,7 +26,7 @@ _PARSER = arguments.parser()
 @pytest.fixture(autouse=True)
 def one_parser(monkeypatch: pytest.MonkeyPatch) -> None:
     """These tests run thousands of commands, and the parser takes longer to build than most of them take to run."""
-    monkeypatch.setattr(main, "parser", lambda: _PARSER)
+    monkeypatch.setattr(main, "parser", lambda *_: _PARSER)
 
 
 @pytest.fixture

@@ -18,6 +18,7 @@ def file(tmp_path, monkeypatch):
     made.write_text(f'[paths]\nlog_dir = "{tmp_path}"\nrun_dir = "{tmp_path}"\n[store]\nkind = "a mistake"\n')
     shutil.copy(TWO, tmp_path / "audit.jsonl")
     monkeypatch.setattr(settings, "DEFAULT_PATH", str(made))
+    monkeypatch.setattr(_places, "SETTINGS_FILE", str(made))
     monkeypatch.setattr(_places, "CONTROL_SOCKET", str(tmp_path / "usual/control.sock"))
     return made
 
