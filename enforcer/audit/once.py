@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from enforcer.audit.chain import digest
 from enforcer.audit.view import Record
 
 _PAGE: Final = 128
@@ -69,7 +68,7 @@ class Runs:
     def breaks(self) -> Iterator[tuple[Run | None, Run]]:
         """Each run that lacks the record before it, with the node's run before that; None where a log begins."""
         ends = {(run.node, run.last_seq) for run in self.all}
-        digests = {digest(run.last) for run in self.all}  # a node may get another name
+        digests = self._digests()  # a node may get another name
         lowest: dict[str, Run] = {}
         for run in sorted(self.all, key=lambda run: -run.first_seq):
             lowest[run.node] = run
@@ -81,3 +80,10 @@ class Runs:
                 if first is None or first.prev not in digests:
                     yield latest.get(run.node) or (None if anew else low), run
             latest[run.node] = run
+
+    def _digests(self) -> set[str]:
+        if len(self.all) < 2:  # no run follows itself, and hashlib is slow to load
+            return set()
+        from enforcer.audit.chain import digest
+
+        return {digest(run.last) for run in self.all}

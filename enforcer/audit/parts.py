@@ -17,12 +17,14 @@ from typing import BinaryIO, ClassVar
 
 from enforcer.audit.backwards import lines_backwards
 from enforcer.audit.log_file import MARK, MOST_LINE, Damaged, cannot_read, is_plain, lines, next_line, opened
+from enforcer.audit.plain_lines import plain_record
 from enforcer.audit.view import Record
 from enforcer.audit.wanted import Wanted
 from enforcer.model.errors import EnforcerError
 from enforcer.model.places import AUDIT_LOG
 
 _BLOCK = 100_000  # bytes
+_FEW_LINES = 200  # are parsed in less time than it takes to load msgspec
 _BEGINS = b'{"schema":'  # so does every line that the writer makes, torn ones too
 
 
@@ -93,7 +95,7 @@ def record_in(text: bytes, wanted: Wanted) -> Record | None:
 def parsed(text: bytes) -> Record | None:
     """The record in a line; None if it is damaged or something else."""
     Part.lines_parsed += 1
-    record = Record.parse(text)
+    record = (Part.lines_parsed > _FEW_LINES and plain_record(text)) or Record.parse(text)
     return record if record is not None and record.logged else None
 
 

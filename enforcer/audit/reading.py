@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import heapq
-import tempfile
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
@@ -86,6 +85,8 @@ class Reading(Sieve):
             for batch in self.batches(log, wanted):
                 yield from _records((text for text, _ in batch), wanted)
             return
+        import tempfile
+
         with ExitStack() as stack:
             nodes = defaultdict[str, IO[bytes]](lambda: stack.enter_context(tempfile.SpooledTemporaryFile(_IN_MEMORY)))
             for batch in self.batches(log, wanted):

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final
 
+from enforcer.audit.view import SCHEMA
 from enforcer.model.clock import boot_ns
 from enforcer.model.escape import PATH_LIMIT, for_terminal
 from enforcer.model.intent import Caller, Intent, Judged, Verdict
@@ -21,7 +22,6 @@ from enforcer.model.lease import CLAIM, POD, HeldLease
 from enforcer.model.left_out import without_login
 from enforcer.model.pools import pools_in
 
-SCHEMA: Final = 1
 GAP: Final = "gap"  # the kind of a record that says how many others were lost, and why
 MAX_ALIASES: Final = 4
 MAX_RESOURCES: Final = 64

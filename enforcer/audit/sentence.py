@@ -85,7 +85,7 @@ def in_zone(text: str, zone: tzinfo | None = None) -> str:
         at = local(parse_time(found[0]), zone)
         return f"{at:%Y-%m-%d %H:%M:%S}" if at else found[0]
 
-    return _UTC.sub(told, text)
+    return _UTC.sub(told, text) if "Z" in text else text
 
 
 def local(at: datetime | None, zone: tzinfo | None = None) -> datetime | None:

@@ -10,12 +10,11 @@ from pathlib import Path
 from typing import Any
 
 from enforcer.audit.before import Before
-from enforcer.audit.line import decoder
+from enforcer.audit.decoding import late_decoder
 from enforcer.audit.log_file import MARK, line_at
 from enforcer.audit.once import Once, Runs
-from enforcer.audit.record import SCHEMA
 from enforcer.audit.unread import Unread, meets
-from enforcer.audit.view import Record
+from enforcer.audit.view import SCHEMA, Record
 from enforcer.model.plural import counted
 
 Decode = Callable[[bytes], list[Any]]
@@ -51,7 +50,7 @@ class Sieve:
     """Takes blocks of lines in any order. ``decode`` makes objects with at least the keys of ``Head``."""
 
     def __init__(self, decode: Decode | None = None) -> None:
-        self._decode = decode or decoder(Head)
+        self._decode = decode or late_decoder(Head)
         self._once, self._runs = Once(), Runs()
         self.spots: list[Spot] = []
         self.others: list[Unread] = []

@@ -10,15 +10,22 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from typing import Final
 
 from enforcer.audit.loose import mapping, number, text, texts
 from enforcer.model.escape import PATH_LIMIT, for_terminal
 from enforcer.model.intent import Caller
 
+SCHEMA: Final = 1
+#: Kinds of notes that an administrator must not overlook.
+ALARMS = frozenset(
+    {"conflict", "alarm", "gap", "cut", "lease-lost", "fence-run", "fence-confirm", "fence-failed", "fence-unproven"}
+) | {"detach", "off"}
 
-@dataclass(frozen=True, slots=True)
+
+@dataclass(slots=True)
 class HolderView:
     """Who stood in the way, as the record has it."""
 
@@ -34,7 +41,7 @@ class HolderView:
     program: str = ""  # for which the holder took its lease
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class DeviceView:
     """The device that was wanted, as the record has it."""
 
@@ -45,7 +52,7 @@ class DeviceView:
     attached_by: str
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # not frozen: that would take longer than reading the line
 class Record:
     """One line of the log, typed. All strings are escaped, also those of a line that somebody else wrote."""
 
@@ -81,6 +88,7 @@ class Record:
     prev: str
     lost: int
     why: str
+    plain: bool = field(default=False, compare=False)  # made by ``plain_lines``
 
     @classmethod
     def parse(cls, line: bytes | str) -> Record | None:

@@ -40,18 +40,17 @@ class Wanted:
 
     def keeps(self, record: Record | Line) -> bool:
         """Whether it is one of them."""
-        return all(keep(record) for keep in self.filters)
+        for keep in self.filters:  # noqa: SIM110 - a generator costs more than most filters
+            if not keep(record):
+                return False
+        return True
 
     def may_hold(self, text: bytes) -> bool:
         """Whether one of them may be in these lines. Only parsing them tells."""
         holds = text.__contains__
         return (
-            (all(map(holds, self.words)) and (not self.either or all(any(map(holds, some)) for some in self.either)))
-            or not text.isascii()
-            or b"\0" in text
-            or b"\x7f" in text
-            or (b"\\" in text and _ESCAPE.search(text) is not None)
-        )
+            all(map(holds, self.words)) and (not self.either or all(any(map(holds, some)) for some in self.either))
+        ) or not is_literal(text)
 
     def also(self, keep: Filter, *words: str) -> Wanted:
         """Those of them that one more filter keeps."""
@@ -109,6 +108,11 @@ class Wanted:
     def by_device(self, mask: str) -> Wanted:
         """What was done to a device, by any of its names."""
         return self.by_names(device_names, mask)
+
+
+def is_literal(lines: bytes) -> bool:
+    """Tell whether all texts of these lines are printable ASCII. JSON allows no other control character unescaped."""
+    return lines.isascii() and 0 not in lines and 0x7F not in lines and not (0x5C in lines and _ESCAPE.search(lines))
 
 
 def _resources(record: Record | Line) -> tuple[str, ...]:

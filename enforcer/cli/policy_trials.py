@@ -14,7 +14,7 @@ from enforcer._planning.objections import Cause, objections
 from enforcer._planning.sharing import Sharing
 from enforcer._planning.survey import Survey
 from enforcer._planning.this_node import policy_dir
-from enforcer.audit.line import decoder
+from enforcer.audit.decoding import decoder
 from enforcer.audit.loose import number, text
 from enforcer.audit.reading import Reading
 from enforcer.audit.unread import status

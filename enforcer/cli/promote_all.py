@@ -15,7 +15,8 @@ from enforcer._planning.promotion import Plan, Promotion
 from enforcer._planning.sharing import Sharing
 from enforcer._planning.this_node import ThisNode
 from enforcer.audit import reader
-from enforcer.audit.line import Line, decoder
+from enforcer.audit.decoding import decoder
+from enforcer.audit.line import Line
 from enforcer.audit.loose import mappings, number, text
 from enforcer.audit.reading import Reading
 from enforcer.cli import _hold

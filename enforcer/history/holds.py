@@ -8,11 +8,9 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
+from enforcer.history.scan import BLUR_S
 from enforcer.history.sightings import ANY_MODE, GIVEN_BACK, LOST, PERMITTED, SEEN, Sightings
 from enforcer.model.resource import ResourceId
-
-#: A lease store has "since" in whole seconds, and a record is made a moment after the store has answered.
-BLUR_S = 2.0
 
 Key = tuple[str, str, str, str, str]  # of ``Sightings.spans``
 Boots = dict[str, list[tuple[float, str]]]

@@ -15,6 +15,8 @@ from enforcer.audit.unread import meets
 from enforcer.audit.wanted import Wanted
 
 STOPPED = ("refuse", "would-refuse")
+#: A lease store has "since" in whole seconds, and a record is made a moment after the store has answered.
+BLUR_S = 2.0
 LATEST_S = 2.5e11  # the year 9892: later times cannot be shown in every time zone
 
 

@@ -9,13 +9,10 @@ from dataclasses import dataclass
 from itertools import repeat
 
 from enforcer.audit.line import Line
+from enforcer.audit.view import ALARMS
 from enforcer.history._notes import reason_of
 from enforcer.history.scan import STOPPED
 
-#: Kinds of notes that an administrator must not overlook.
-ALARMS = frozenset(
-    {"conflict", "alarm", "gap", "cut", "lease-lost", "fence-run", "fence-confirm", "fence-failed", "fence-unproven"}
-) | {"detach", "off"}
 GROUPS = ("lun", "rule", "program", "holder")
 _LATEST = 20  # alarms
 _EXACT_US = 10_000  # longer times are kept in whole milliseconds, so that there are few different ones

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 ELLIPSIS: Final = "…"
 NAME_LIMIT: Final = 256
 PATH_LIMIT: Final = 4096
+_ENCODER: Final = json.JSONEncoder(ensure_ascii=True, separators=(",", ":"), default=str)
 
 
 def for_terminal(text: str, limit: int = NAME_LIMIT) -> str:
@@ -48,7 +49,7 @@ def from_bytes(raw: bytes, limit: int = PATH_LIMIT) -> str:
 
 def to_json(value: object) -> str:
     """JSON on one line, in printable ASCII whatever it holds: safe for a log and for a terminal."""
-    text = json.dumps(value, ensure_ascii=True, separators=(",", ":"), default=str)
+    text = _ENCODER.encode(value)
     return text.replace("\x7f", "\\u007f")
 
 

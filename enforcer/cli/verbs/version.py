@@ -16,7 +16,7 @@ def run(options: Namespace, output: Output) -> int:
         import platform
 
         from enforcer._control_client import SCHEMA as CONTROL_SCHEMA
-        from enforcer.audit.record import SCHEMA as AUDIT_SCHEMA
+        from enforcer.audit.view import SCHEMA as AUDIT_SCHEMA
 
         output.json(
             {

@@ -11,8 +11,9 @@ from argparse import Namespace
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from itertools import islice
-from operator import attrgetter
+from functools import lru_cache
+from itertools import islice, repeat
+from operator import attrgetter, call
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -29,7 +30,6 @@ from enforcer.cli.when import since
 from enforcer.linux.presence import exists
 from enforcer.model.errors import EnforcerError, Exit, UsageError
 from enforcer.model.escape import for_terminal
-from enforcer.model.findings import some
 from enforcer.model.options import meant
 
 if TYPE_CHECKING:
@@ -176,7 +176,8 @@ def _grep(pattern: str) -> Filter:
         raise UsageError(f"--grep {pattern!a} is not a regular expression: {error}", hint=hint) from None
     texts = [COLUMNS[name] for name in WIDE if name not in ("time", "ms")]
     texts += [attrgetter("reason"), sentence]
-    return lambda record: isinstance(record, Record) and any(search(text(record)) for text in texts)
+    fits = lru_cache(maxsize=4096)(search)  # most texts come again and again
+    return lambda record: isinstance(record, Record) and any(map(fits, map(call, texts, repeat(record))))
 
 
 @contextlib.contextmanager
@@ -226,6 +227,8 @@ def _mounted_at(mask: str, log: Path) -> Iterator[str]:
 
 def why_none(options: Namespace, logs: Logs) -> str:
     """That no record fits, and what the latest records have in the place of what was asked for."""
+    from enforcer.model.findings import some
+
     recent: list[Record] = []
     for path in (*logs.paths, *logs.copies):
         with contextlib.suppress(EnforcerError):

@@ -3,22 +3,20 @@
 
 from __future__ import annotations
 
-import csv
-import io
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, tzinfo
 
 from enforcer.audit.sentence import local
-from enforcer.audit.view import Record
+from enforcer.audit.view import ALARMS, Record
 from enforcer.cli import words
-from enforcer.history.summary import ALARMS
 from enforcer.model.errors import UsageError
 from enforcer.model.options import meant
 
 #: Capitals and signs say without colours what the colours say.
 _EFFECTS = {"permit": "permit", "refuse": "REFUSE", "would-refuse": "would"}
 ALARM = "!!!!!!"
+_FORMULA = re.compile(r"\n(?= *[=+@-])")
 _BOOT_ID = re.compile(r"(?<=boot [0-9a-f]{8})-[0-9a-f-]{27}")
 
 
@@ -26,7 +24,8 @@ def _why(record: Record, zone: tzinfo | None = None) -> str:
     """What matters most comes first, because the end may be cut off."""
     if record.holder and record.holder.liveness not in ("live", ""):
         return f"{record.holder.liveness}: {words.held_by(record.holder, record, zone)}"
-    return _BOOT_ID.sub("", words.why(record, zone))
+    said = words.why(record, zone)
+    return _BOOT_ID.sub("", said) if "boot " in said else said
 
 
 COLUMNS: dict[str, Callable[[Record], str]] = {
@@ -51,6 +50,11 @@ COLUMNS: dict[str, Callable[[Record], str]] = {
     "errno": lambda r: r.errno_name,
     "source": lambda r: r.source,
 }
+_EXACT: dict[str, Callable[[Record], str]] = {  # for programs
+    "time": lambda r: r.time,
+    "effect": lambda r: r.effect,
+    "why": lambda r: _why(r, UTC),
+}
 WIDE = ("time", "node", "event", "effect", "what", "target", "why", "caller", "rule", "lun", "ms")
 
 
@@ -72,11 +76,15 @@ def chosen(text: str | None, otherwise: Iterable[str]) -> tuple[str, ...]:
     return tuple(dict.fromkeys((*(otherwise if text.startswith("+") else ()), *names)))
 
 
-def csv_line(record: Record, names: Iterable[str]) -> str:
-    """RFC 4180, each cell in quotes. One that a spreadsheet would take for a formula begins with an apostrophe."""
-    exact = {"time": record.time, "effect": record.effect, "why": _why(record, UTC)}
-    cells = (exact[name] if name in exact else COLUMNS[name](record) for name in names)
-    line = io.StringIO()
-    writer = csv.writer(line, quoting=csv.QUOTE_ALL, lineterminator="")
-    writer.writerow(f"'{cell}" if cell.lstrip().startswith(tuple("=+-@")) else cell for cell in cells)
-    return line.getvalue()
+def csv_lines(records: Sequence[Record], names: Iterable[str]) -> Iterator[str]:
+    """Write a line of RFC 4180 for each record, with each cell in quotes."""
+    columns = (_csv_cells([*map(_EXACT.get(name) or COLUMNS[name], records)]) for name in names)
+    return map('"{}"'.format, map('","'.join, zip(*columns, strict=True)))
+
+
+def _csv_cells(cells: list[str]) -> list[str]:
+    """Double the quotes. A cell that a spreadsheet would take for a formula begins with an apostrophe.
+
+    Escaped texts have no newline, and no other white space than blanks. So a whole column is treated in one step.
+    """
+    return _FORMULA.sub("\n'", "\n".join(["", *cells]).replace('"', '""')).split("\n")[1:]

@@ -12,6 +12,7 @@ from operator import attrgetter
 
 from enforcer.audit import following
 from enforcer.audit.log_file import has_files, is_pipe
+from enforcer.audit.plain_lines import as_json
 from enforcer.audit.view import Record
 from enforcer.audit.wanted import Wanted
 from enforcer.cli.output import Output
@@ -29,14 +30,14 @@ Show = Callable[[Sequence[Record]], None]
 def shower(options: Namespace, logs: Logs, output: Output) -> Show:
     """Prints records in the form that was asked for. Raises UsageError."""
     if options.json:
-        return lambda records: _each(records, lambda record: output.json(record.raw))
+        return lambda records: _print(output, map(as_json, records))
     from enforcer.cli.viewer import columns
 
     places = MountPoints((*logs.whole(), *logs.copies))
     if options.csv:
         names = columns.chosen(options.columns, columns.COLUMNS)
         output.line(",".join(names))
-        return lambda some: _each(places.filled(some), lambda x: output.line(columns.csv_line(x, names), at_once=True))
+        return lambda records: _print(output, columns.csv_lines(places.filled(records), names))
     width = output.console.width
     from enforcer.cli.viewer.table import AuditTable
 
@@ -56,9 +57,8 @@ def shower(options: Namespace, logs: Logs, output: Output) -> Show:
     return show
 
 
-def _each(records: Iterable[Record], show: Callable[[Record], None]) -> None:
-    for record in records:
-        show(record)
+def _print(output: Output, lines: Iterable[str]) -> None:
+    output.line("\n".join(lines), at_once=True)
 
 
 def merged(logs: Logs, wanted: Wanted, last: int | None, *, rotated: bool = True) -> Iterator[Record]:  # released
@@ -128,8 +128,7 @@ class Clocks:
 
     def watch(self, records: Iterable[Record]) -> Iterator[Record]:
         """The same records. Nobody is refused by a lease before its grant or after its end."""
-        from enforcer.history.holds import BLUR_S
-        from enforcer.history.scan import seconds
+        from enforcer.history.scan import BLUR_S, seconds
 
         for record in records:
             holder = record.holder

@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from enforcer.audit import reader
-from enforcer.audit.line import Line, decoder
+from enforcer.audit.decoding import decoder
+from enforcer.audit.line import Line
 from enforcer.audit.reading import Reading
 from enforcer.audit.unread import Unread, status
 from enforcer.audit.wanted import Wanted

@@ -11,7 +11,7 @@ from lab_day import BOTH, DAY, DB, FORGOTTEN, REPLIES, answer, enforcer, log_of,
 
 from enforcer._planning.survey import Survey
 from enforcer._planning.this_node import look
-from enforcer.audit.line import decoder
+from enforcer.audit.decoding import decoder
 from enforcer.cli.node_down import fates
 from enforcer.history.replay import JudgedLine, Replaying
 from enforcer.model.resource import ResourceId

@@ -11,7 +11,7 @@ from lab_court import LOCAL, TABLE, mount, refuses
 from lab_node import SAN, SECOND, B, disk
 from lab_volumes import GROUP, Shared, X, linear, resource, volume
 
-from enforcer.audit.line import decoder
+from enforcer.audit.decoding import decoder
 from enforcer.audit.record import Origin, build
 from enforcer.history.replay import JudgedLine, Replaying
 from enforcer.kernel.abi import GuardState

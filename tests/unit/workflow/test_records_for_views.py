@@ -9,7 +9,7 @@ import pytest
 from lab_court import BROKEN, LOCAL, ONLY_SWAP, mount
 from lab_node import ME, SAN, SECOND, B, run
 
-from enforcer.audit.line import decoder
+from enforcer.audit.decoding import decoder
 from enforcer.audit.record import Origin, build
 from enforcer.daemon.leasing.lease_records import LeaseRecords
 from enforcer.history.replay import JudgedLine, Replaying
