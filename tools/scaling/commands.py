@@ -29,7 +29,7 @@ from tools.scaling import views
 
 HERE: Final = Path(__file__).resolve().parents[2]
 FILES: Final = 8
-RUNS: Final = 3
+RUNS: Final = 2
 _WHAT: Final = '"\\(.kind) \\(.fstype) \\(.source_path)"'
 _CALLER: Final = '"\\(.caller.comm)[\\(.caller.pid)] \\(.caller.unit)"'
 _LUN: Final = '(.device.resources // [] | join(" "))'
