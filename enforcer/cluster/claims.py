@@ -23,16 +23,16 @@ The only two exclusive leases of one resource that stand side by side are those 
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import TypeVar
 
 from enforcer.model import extents
 from enforcer.model._replace import replace
-from enforcer.model.clean_release import CleanRelease
+from enforcer.model.clean_release import CleanRelease, Release
 from enforcer.model.deadlines import Deadlines
-from enforcer.model.errors import EnforcerError, NodeLive, StoreUnavailable
+from enforcer.model.errors import EnforcerError, LeaseLost, NodeLive, StoreUnavailable
 from enforcer.model.lease import (
     POD,
     SELF_FENCING,
@@ -40,6 +40,7 @@ from enforcer.model.lease import (
     UNREADABLE,
     Claim,
     Denied,
+    Granted,
     Guarantee,
     HeldLease,
     Holder,
@@ -51,6 +52,8 @@ from enforcer.model.pools import is_pool, pools_in
 from enforcer.model.resource import Mode, ResourceId
 from enforcer.model.volumes import around, is_change, is_volume
 
+MAX_FACTS = 16
+MAX_FACT = 256  # characters
 _Record = TypeVar("_Record", Lease, CleanRelease)
 
 
@@ -158,7 +161,8 @@ class Ruling:
         """
         found = []
         for resource, claim in self.claims.items():
-            lease = Lease(resource, claim.mode, self.me, token, since, guarantee, facts, claim.extents, claim.handover)
+            told = trim_facts(claim.facts or facts)
+            lease = Lease(resource, claim.mode, self.me, token, since, guarantee, told, claim.extents, claim.handover)
             before = self.mine.get(resource)
             restated = before is not None and (before.extents, before.handover) != (claim.extents, claim.handover)
             if before is not None and before.mode is claim.mode and restated:
@@ -217,6 +221,11 @@ class Ruling:
             if lease.mode is Mode.CW and mode is not Mode.CW:
                 return True
         return False
+
+
+def trim_facts(facts: Mapping[str, str]) -> dict[str, str]:
+    """Facts come from other people's processes: a bounded number of bounded strings."""
+    return {name[:MAX_FACT]: fact[:MAX_FACT] for name, fact in list(facts.items())[:MAX_FACTS]}
 
 
 def join(one: Mode, other: Mode) -> Mode:
@@ -316,9 +325,16 @@ def by_resource(claims: Iterable[Claim]) -> dict[ResourceId, Claim]:
     return found
 
 
-def under_token(ours: Mapping[ResourceId, Lease], resources: Iterable[ResourceId], token: int) -> list[ResourceId]:
-    """What a release may delete: of ``ours``, what bears the very token that it names, in name order."""
-    return [r for r in sorted(resources) if r in ours and ours[r].token == token]
+def under_token(ours: Mapping[ResourceId, Lease], releases: Iterable[Release]) -> list[Release]:
+    """Select the releases that may delete a lease of ``ours``, because it bears the very token that they name."""
+    return [each for each in releases if each.resource in ours and ours[each.resource].token == each.token]
+
+
+def check_released(lost: Collection[Release]) -> None:
+    """Raise LeaseLost if some releases have not found their leases."""
+    if lost:
+        names = ", ".join(sorted(str(each.resource) for each in lost))
+        raise LeaseLost(f"not held under token {max(each.token for each in lost)} any more: {names}")
 
 
 def stays_clean(record: CleanRelease, leases: Iterable[Lease]) -> bool:
@@ -338,6 +354,16 @@ def refusal(blocking: tuple[HeldLease, ...]) -> Denied:
     reason += f"; {doubt}" if (doubt := why_unproven(blocking[0])) else ""
     commands = dict.fromkeys(fence_command(held.lease.holder) for held in blocking)
     return Denied(Standing.ELSEWHERE, reason + _others(blocking), blocking, "; ".join(commands))
+
+
+def as_one(answers: Sequence[Granted | Denied]) -> Granted | Denied:
+    """Join the answers for the uses of a joint set. One refusal refuses the set."""
+    grants = [each for each in answers if isinstance(each, Granted)]
+    if refusals := [each for each in answers if isinstance(each, Denied)]:
+        blocking = tuple(held for each in refusals for held in each.blocking)
+        return refusal(blocking) if refusals[1:] and blocking else refusals[0]
+    leases = tuple(lease for each in grants for lease in each.leases)
+    return Granted(max(each.token for each in grants), leases, any(each.fresh for each in grants))
 
 
 def taken_by(blocking: Iterable[HeldLease]) -> str:

@@ -16,6 +16,9 @@ In every other case all records of
 the set are written anew under one new token, the kept ones too: the token by which the caller knew them is
 then over, and ``Granted.leases`` tells the new one.
 
+**A joint set** has the claims of several uses, each with its own facts. An external peer keeps one set of facts for a
+grant, so it gets these uses side by side. They then have several tokens, and a refusal can leave some of them granted.
+
 **When a grant is fresh.** ``Granted.fresh`` is false only if this very process was told the tokens of all
 records of the set before, and no other node could write since. After a restart the first grant is fresh
 although the records were ours all the time: the process before us may have died between its grant and the
@@ -37,7 +40,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Protocol, runtime_checkable
 
-from enforcer.model.clean_release import CleanRelease
+from enforcer.model.clean_release import Release
 from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Lease, NodeRecord
 from enforcer.model.resource import ResourceId
 
@@ -181,8 +184,8 @@ class TellsAbsences(Protocol):
 class KeepsCleanReleases(Protocol):
     """A store that hands the record of a clean release to the next holder (``Granted.clean_before``)."""
 
-    async def release_clean(self, record: CleanRelease, token: int) -> None:
-        """Release the record's resource as ``LeaseStore.release`` does, and keep the record in the same step."""
+    async def release_all(self, releases: Sequence[Release]) -> None:
+        """Release leases of any tokens in few steps, as ``LeaseStore.release`` does. Each step keeps their records."""
 
     async def clear_clean(self, resources: Collection[ResourceId]) -> bool:
         """Delete their records. False if there was none. Raises StoreUnavailable."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from enforcer.model import extents
 from enforcer.model.extents import Extents
@@ -26,10 +27,22 @@ class CleanRelease:
         same_lun = self.resource.lun == resource.lun
         return self.resource.meets(resource) or (same_lun and extents.overlap(self.extents, sectors))
 
+    def under(self, token: int) -> Release:
+        """Make the release that leaves this record."""
+        return Release(self.resource, token, self)
+
     def written(self) -> dict[str, str]:
         """The record as a store keeps it."""
         said = {"resource": str(self.resource), "node": self.node, "at": self.at, "state": self.state}
         return {**said, "extents": extents.show(self.extents)}
+
+
+class Release(NamedTuple):
+    """One lease to give back, and the record that it leaves."""
+
+    resource: ResourceId
+    token: int
+    clean: CleanRelease | None = None
 
 
 def read(record: Mapping[str, object]) -> CleanRelease | None:

@@ -83,6 +83,7 @@ class Claim:
     handover: Handover | None = None
     in_use: bool = field(default=False, compare=False, repr=False)  # already: to delay its lease protects nobody
     takes_over: bool = field(default=True, compare=False, repr=False)  # False: a writer that is only gone stays
+    facts: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)  # replace those of the set
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +99,11 @@ class Lease:
     facts: Mapping[str, str] = field(default_factory=dict)  # for people: fstype, target, comm
     extents: Extents = ()  # of a partition or a volume; leases of version 0.1.0 have none
     handover: Handover | None = None
+
+    @property
+    def use(self) -> tuple[int, str, str]:
+        """What it has in common with the other leases of its use. The volumes of a joint grant share only the token."""
+        return self.token, self.facts.get("volume", ""), self.facts.get("target", "")
 
 
 class Liveness(StrEnum):

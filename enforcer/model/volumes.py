@@ -43,6 +43,11 @@ def lies_on_volumes(device: Device) -> bool:
     return any(is_volume(resource) for resource, _ in device.extents)
 
 
+def is_on_volumes(device: Device) -> bool:
+    """Do the same by its names alone, so also for a volume whose sectors are unknown."""
+    return any(map(is_volume, device.resources))
+
+
 def volume_name(device: Device) -> str:
     """GROUP/VOLUME, or "" for another device."""
     return next((alias[3:] for alias in device.aliases if alias.startswith("lv:")), "")

@@ -19,6 +19,7 @@ from typing import NamedTuple
 from enforcer.model.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.paths import readable
+from enforcer.storage.vetoes.marks import behind
 
 #: include/uapi/linux/fs.h
 BLKRRPART = 0x125F
@@ -64,11 +65,11 @@ class TableSeen(NamedTuple):
     whole: str  # of all that tells where the partitions lie; "" if more of the disk than its beginning does
 
 
-def partition_table(disks: DiskAccess, dev: DevNum) -> TableSeen:
-    """Look at the table on the disk itself, past every cache. Raises OSError."""
+def partition_table(disks: DiskAccess, dev: DevNum, start: bytes = b"") -> TableSeen:
+    """Look at the table on the disk, past every cache. ``start``: its first bytes, if just read. Raises OSError."""
     with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
         block: int = struct.unpack("=i", disk.ioctl(BLKSSZGET, bytes(4)))[0]
-        head = disk.read(0, max(2 * block, 4096))
+        head = behind(start, disk.read)(0, max(2 * block, 4096))
     return TableSeen(table_digest(head, block), hashlib.sha256(head).hexdigest() if _is_all(head, block) else "")
 
 

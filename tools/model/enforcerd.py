@@ -13,6 +13,7 @@ from functools import cache
 
 from enforcer.cluster.claims import under_token
 from enforcer.kernel.abi import GuardState as Entry
+from enforcer.model.clean_release import Release
 from enforcer.model.lease import Lease
 from enforcer.model.lifecycle import (
     Action,
@@ -242,7 +243,7 @@ def _release(world: World, n: int, scenario: Scenario, label: str) -> Iterator[N
         if record is not None and record.boot == node.boot
         else {}
     )
-    if record is None or not under_token(ours, [wanted], node.life.token):
+    if record is None or not under_token(ours, [Release(wanted, node.life.token)]):
         yield f"{label}, and the store knows no such lease", world.having(n, _step(node, Released())[0])
     elif len(world.flying) < AT_ONCE:
         waiting = world.having(n, node._replace(doing="delete", answer=None))

@@ -113,7 +113,7 @@ STORAGE_MUTANTS = (
     Mutant(
         "veto-off",
         "The mark of a node that asks nobody refuses both nodes, and the storage sees no write.",
-        "enforcer/workflow/leasing/taking.py",
+        "enforcer/workflow/leasing/disk_checks.py",
         "looks = stale and not in_use",
         "looks = stale and in_use",
         "tests/vm/disks/test_vetoes.py::test_a_stranger_on_the_disk_is_refused_by_name",

@@ -268,7 +268,9 @@ async def _use_elsewhere(joined: Joined, numbers: range, luns: bool) -> None:
         granted = await store.acquire(frozenset({Claim(resource, extents=extents)}), {}, budget_s=WITHIN_S)
         assert isinstance(granted, Granted), granted
         if number in numbers[len(numbers) // 2 :]:
-            await store.release_clean(CleanRelease(resource, store.holder.node, "", "clean", extents), granted.token)
+            await store.release_all(
+                [CleanRelease(resource, store.holder.node, "", "clean", extents).under(granted.token)]
+            )
 
 
 if __name__ == "__main__":

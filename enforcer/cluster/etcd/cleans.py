@@ -81,8 +81,13 @@ def unchanged(layout: Layout, found: Collection[OnLun], revision: int, *, one_by
     return [*turns, *(if_unwritten_since(layout.cleans_of(each.lun), revision) for each in found)]
 
 
-def written(layout: Layout, record: CleanRelease, node: str, revision: int) -> tuple[list[Json], list[Json]]:
-    """Make the compares and the write for a record. No lease around it or in it may be newer than ``revision``.
+def written(layout: Layout, record: CleanRelease) -> Json:
+    """Make the write for a record."""
+    return put(layout.clean(record.resource), write_value(record.written()))
+
+
+def ranges_beside(layout: Layout, record: CleanRelease, node: str) -> list[tuple[str, str]]:
+    """List the keys of the leases around a record and in it. Its write must compare that none of them is new.
 
     A node that keeps the whole disk mounts its partition again without a grant, so nothing would end the record.
     """
@@ -93,5 +98,4 @@ def written(layout: Layout, record: CleanRelease, node: str, revision: int) -> t
         ranges.append((place + "%2F", place + "%2G"))  # a quoted slash begins the name of each part
     else:
         ranges += [(place, place + "/"), (place + "0", place + "\x7f")]  # all but the leases of the whole
-    compares = [if_range_unwritten_since(first, end, revision) for first, end in ranges]
-    return compares, [put(layout.clean(resource), write_value(record.written()))]
+    return ranges

@@ -44,6 +44,7 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 from enforcer.cluster import terms
+from enforcer.cluster.claims import MAX_FACT, trim_facts
 from enforcer.cluster.etcd.api import KeyValue
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Guarantee, Holder, Lease
@@ -52,8 +53,6 @@ from enforcer.model.resource import Mode, ResourceId
 VERSION = 1
 BAR = "stopped-until-this-node-has-reported"
 MOST_AFTER = 8  # earlier boots in a node's record; its daemon removes the leases of all that it proves
-MAX_FACTS = 16
-MAX_FACT = 256  # characters
 
 
 class Layout:
@@ -276,11 +275,6 @@ def read_fence(layout: Layout, kv: KeyValue) -> Fence:
         return Fence(("", BAR), "", promised=True)  # about nobody
     value = read_value(kv)
     return Fence((node, boot_id), _text(kv, value, "at"), value.get("promised") is True)
-
-
-def trim_facts(facts: Mapping[str, str]) -> dict[str, str]:
-    """Facts come from other people's processes: a bounded number of bounded strings."""
-    return {name[:MAX_FACT]: fact[:MAX_FACT] for name, fact in list(facts.items())[:MAX_FACTS]}
 
 
 def utc_now() -> str:

@@ -47,12 +47,12 @@ from enforcer.cluster.claims import (
     Ruling,
     by_resource,
     check_fence,
+    check_released,
     exclusive_only,
     fence_command,
     judge,
     refusal,
     stays_clean,
-    under_token,
     weakest,
 )
 from enforcer.cluster.etcd import cleans
@@ -71,6 +71,7 @@ from enforcer.cluster.etcd.api import (
 from enforcer.cluster.etcd.board import EtcdBoard
 from enforcer.cluster.etcd.boot_counts import BootCounts
 from enforcer.cluster.etcd.client import EtcdCaller, EtcdUnusable, Json
+from enforcer.cluster.etcd.deletion import Deletion
 from enforcer.cluster.etcd.grants import grant_ops, turn_key
 from enforcer.cluster.etcd.joining import Joining
 from enforcer.cluster.etcd.mount_board import EtcdMountBoard
@@ -79,7 +80,6 @@ from enforcer.cluster.etcd.record_copy import RecordCopy
 from enforcer.cluster.etcd.records import (
     Layout,
     read_holder,
-    trim_facts,
     utc_now,
     write_fence,
     write_lease,
@@ -92,7 +92,7 @@ from enforcer.cluster.retiring import check_retire
 from enforcer.cluster.session import NO_SESSION, SessionFacts
 from enforcer.cluster.sure_tokens import SureTokens
 from enforcer.model._replace import replace
-from enforcer.model.clean_release import CleanRelease
+from enforcer.model.clean_release import Release
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError, LeaseLost, SessionEnded, SessionMissing, StoreUnavailable
 from enforcer.model.lease import (
@@ -254,7 +254,7 @@ class EtcdStore:
             if answer is not None and answer.succeeded:
                 if self._etcd.past is not None:
                     self._etcd.past.saw_grant(turn_key(self._layout, luns[0]), answer.revision)
-                leases = ruling.leases(base + answer.revision, since, promised, trim_facts(facts))
+                leases = ruling.leases(base + answer.revision, since, promised, facts)
                 key = self._layout.resource(leases[0].resource, self.holder.node)
                 self._snapshots.copies.granted(now.luns, key, answer.revision)
                 self._snapshots.copies.deleted(deleted_keys(ops))
@@ -274,11 +274,20 @@ class EtcdStore:
         return Granted(token, leases, fresh)
 
     async def release(self, resources: frozenset[ResourceId], token: int) -> None:
-        await self._release(resources, token, None)
+        await self.release_all([Release(resource, token) for resource in sorted(resources)])
 
-    async def release_clean(self, record: CleanRelease, token: int) -> None:
+    async def release_all(self, releases: Sequence[Release]) -> None:
         """See KeepsCleanReleases."""
-        await self._release(frozenset({record.resource}), token, record)
+        granted_here = {each for each in releases if self._told.get(each.resource) == each.token}
+        for each in releases:
+            if each in granted_here:
+                self._told.pop(each.resource, None)
+            self._sure.doubt(each.resource, each.token)
+        deletion = Deletion(self._etcd, self._layout, self._snapshots, self.holder, wait_s(CALL_S))
+        lost = await deletion.run(releases, granted_here)
+        for each in releases:
+            self._sure.ended([each.resource], each.token)
+        check_released(lost)
 
     async def clear_clean(self, resources: Collection[ResourceId]) -> bool:
         """See KeepsCleanReleases."""
@@ -288,61 +297,6 @@ class EtcdStore:
                 return tries > 0
             await self._write_again([], [*map(delete, keys)])
         raise AssertionError("count() does not end")
-
-    async def _release(self, resources: frozenset[ResourceId], token: int, clean: CleanRelease | None) -> None:
-        """Delete the leases. ``clean`` is written in the same step, unless another lease lets somebody write there."""
-        clock = asyncio.get_running_loop().time
-        end = clock() + wait_s(CALL_S)
-        granted_here = all(self._told.get(resource) == token for resource in resources)
-        for resource in resources:
-            if self._told.get(resource) == token:
-                del self._told[resource]
-            self._sure.doubt(resource, token)
-        asked: set[str] = set()  # keys whose deletion was sent: if they are gone now, that was us
-        revision = token - self._etcd.base
-        if granted_here and revision > 0 and 0 < len(resources) <= BATCH:  # that of their records: no need to look
-            keys = [self._layout.resource(resource, self.holder.node) for resource in resources]
-            try:
-                if await self._delete(dict.fromkeys(keys, revision), end, clean, 0):
-                    self._sure.ended(resources, token)
-                    return
-            except StoreUnavailable:
-                asked.update(keys)
-        luns = sorted({r.lun for r in resources})
-        while True:
-            now = await self._snapshots.around(luns, self.holder.node, budget_s=max(0.0, end - clock()))
-            ours = {s.lease.resource: s for s in now.stored if self._same_boot(s.lease.holder)}
-            mine = [ours[r] for r in under_token({r: s.lease for r, s in ours.items()}, resources, token)]
-            if not mine:
-                break
-            asked.update(stored.key for stored in mine[:BATCH])
-            if clean and not stays_clean(clean, (s.lease for s in now.stored if s is not mine[0])):
-                clean = None
-            try:
-                await self._delete({s.key: s.mod_revision for s in mine[:BATCH]}, end, clean, now.revision)
-            except StoreUnavailable:
-                if clock() >= end:
-                    raise
-        self._sure.ended(resources, token)
-        lost = [
-            str(r) for r in sorted(resources) if r in ours or self._layout.resource(r, self.holder.node) not in asked
-        ]
-        if lost:
-            raise LeaseLost(f"not held under token {token} any more: {', '.join(lost)}")
-
-    async def _delete(self, records: Mapping[str, int], end: float, clean: CleanRelease | None, read_at: int) -> bool:
-        """Delete these keys, if each still has its revision. ``end``: on the loop's clock. Raises StoreUnavailable.
-
-        ``read_at``: the revision up to which the other leases are known to allow ``clean``; 0 if none was read.
-        """
-        alone, also = cleans.written(self._layout, clean, self.holder.node, read_at) if clean else ([], [])
-        self._snapshots.copies.deleted(records.keys())
-        answer = await self._etcd.write(
-            [*(if_modified_at(key, revision) for key, revision in records.items()), *alone],
-            [*map(delete, records), *also],
-            budget_s=max(0.0, end - asyncio.get_running_loop().time()),
-        )
-        return answer.succeeded
 
     async def look(self) -> Overview:
         """See TellsAtOnce. One small request, as long as nothing changes."""

@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import Any
 
 from enforcer.cluster import state_room, terms
-from enforcer.cluster.claims import Witness, by_resource, check_fence, judge, refusal
+from enforcer.cluster.claims import Witness, as_one, by_resource, check_fence, judge, refusal
 from enforcer.cluster.external import protocol
 from enforcer.cluster.external.peer import Peer
 from enforcer.cluster.external.protocol import Grant, Nonsense, StoreState
@@ -41,6 +41,7 @@ from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Holder, Lease, Liveness, NodeRecord, Standing
 from enforcer.model.request_clock import wait_s
 from enforcer.model.resource import Mode, ResourceId
+from enforcer.model.side_by_side import all_answers
 
 log = logging.getLogger(__name__)
 GONE_AFTER_S = 150.0  # the peer does not say; the slowest of ours, sanlock, takes 140 s
@@ -110,9 +111,13 @@ class ExternalStore:
     async def acquire(self, claims: frozenset[Claim], facts: Mapping[str, str], *, budget_s: float) -> Granted | Denied:
         if not claims:
             return Denied(Standing.UNKNOWN, "nothing was asked for")
+        uses: dict[tuple[tuple[str, str], ...], set[Claim]] = {}
+        for claim in claims:
+            uses.setdefault(tuple((claim.facts or facts).items()), set()).add(claim)
         try:
             async with asyncio.timeout(budget_s):
-                return await self._acquire(claims, facts, budget_s)
+                asks = (self._acquire(frozenset(some), dict(told), budget_s) for told, some in uses.items())
+                return as_one(await all_answers(asks))
         except TimeoutError:
             late = self._peer.late(budget_s)
             return Denied(Standing.UNKNOWN, str(late), remedy=late.hint)

@@ -45,10 +45,11 @@ def read(spec: Json, base: int | None = None, known: Known | None = None) -> lis
     return [record for entry, record in _entries(spec, known) if base in (None, entry.get("base", -1))]
 
 
-def adding(spec: Json, entry: Json, known: Known | None = None) -> Json:
-    """Return the field with one more entry, which replaces that of the same resource."""
-    others = [each for each, _ in _entries(spec, known) if each["resource"] != entry["resource"]]
-    return {_FIELD: [*others, entry][-_MOST:]}
+def adding(spec: Json, entries: Collection[Json], known: Known | None = None) -> Json:
+    """Return the field with more entries, which replace those of the same resources."""
+    replaced = {entry["resource"] for entry in entries}
+    others = [each for each, _ in _entries(spec, known) if each["resource"] not in replaced]
+    return {_FIELD: [*others, *entries][-_MOST:]}
 
 
 def without(spec: Json, records: Collection[CleanRelease]) -> Json:

@@ -8,7 +8,7 @@ API server scans all objects for each list. So each node deletes the oldest of t
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from weakref import WeakValueDictionary
@@ -98,13 +98,13 @@ class DiskLeases:
         self,
         lun: str,
         change: Callable[[Sequence[Lease]], Sequence[Lease]],
-        clean: Json | None = None,
+        clean: Mapping[ResourceId, Json] | None = None,
         *,
         anew: bool = False,
     ) -> None:
         """Write what ``change`` makes of the leases, and read again until that has won.
 
-        ``clean``: the entry of a clean release. It is written only together with a change.
+        ``clean``: the entries of clean releases. Each is written only together with the removal of its lease.
         ``anew``: write unchanged leases too, because that makes late writes fail.
         """
         while True:
@@ -115,19 +115,23 @@ class DiskLeases:
             if found is None:
                 await self.ensure(lun)
                 continue
-            fields = cleans.adding(found.stored.spec, clean, found.known_cleans) if clean else {}
+            stay = set(map(id, after))
+            entries = [clean[x.resource] for x in before if id(x) not in stay and x.resource in clean] if clean else []
+            fields = cleans.adding(found.stored.spec, entries, found.known_cleans) if entries else {}
             if await self.write(found.having(fields), after):
                 return
 
-    async def remove(self, lun: str, goes: Callable[[Lease], bool], clean: Json | None = None) -> list[Lease]:
+    async def remove(
+        self, lun: str, goes: Callable[[Lease], bool], clean: Mapping[ResourceId, Json] | None = None
+    ) -> list[Lease]:
         """Remove some leases, and return them. For ``clean`` see :meth:`change`."""
         gone: list[Lease] = []
 
-        def without(leases: Sequence[Lease]) -> list[Lease]:
+        def kept(leases: Sequence[Lease]) -> list[Lease]:
             gone.extend(lease for lease in leases if goes(lease) and lease not in gone)
             return [lease for lease in leases if not goes(lease)]
 
-        await self.change(lun, without, clean)
+        await self.change(lun, kept, clean)
         return gone
 
     async def clear_clean(self, lun: str, resources: Collection[ResourceId]) -> bool:

@@ -22,13 +22,12 @@ import random
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
-from enforcer.cluster.claims import Ruling, near, refusal, without
-from enforcer.cluster.etcd.records import trim_facts, utc_now
+from enforcer.cluster.claims import Ruling, check_released, near, refusal, trim_facts, without
+from enforcer.cluster.etcd.records import utc_now
 from enforcer.cluster.kubernetes import cleans
 from enforcer.cluster.kubernetes.parts import Parts
 from enforcer.cluster.kubernetes.records import DiskLease, StoreState
-from enforcer.model.clean_release import CleanRelease
-from enforcer.model.errors import LeaseLost
+from enforcer.model.clean_release import Release
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, Lease
 from enforcer.model.resource import ResourceId
 
@@ -55,7 +54,7 @@ class Grants:
                     await asyncio.sleep(POLL_S)
                 continue
             async with self._disks.turn(luns):
-                if answer := await self._try(claims, trim_facts(facts), luns, state):
+                if answer := await self._try(claims, facts, luns, state):
                     return answer
             await asyncio.sleep(random.uniform(0, pause_s))
             pause_s = min(2 * pause_s, 0.5)
@@ -134,26 +133,26 @@ class Grants:
         self._parts.sure.update((lease.resource, lease) for lease in leases)
         return Granted(token, leases, fresh)
 
-    async def release(self, resources: frozenset[ResourceId], token: int, clean: CleanRelease | None = None) -> None:
+    async def release(self, releases: Sequence[Release]) -> None:
         """See LeaseStore.release. The copy goes first, because a copy without its lease would bring that back."""
+        tokens, base = {each.resource: each.token for each in releases}, self._parts.standing.base
 
         def goes(lease: Lease) -> bool:
-            return lease.token == token and self._own.is_mine(lease) and lease.resource in resources
+            return lease.token == tokens.get(lease.resource) and self._own.is_mine(lease)
 
-        luns = {resource.lun for resource in resources}
-        entry = cleans.written(clean, self._parts.standing.base) if clean else None
+        luns = {resource.lun for resource in tokens}
+        entries = {each.resource: cleans.written(each.clean, base) for each in releases if each.clean}
         async with self._disks.turn(luns):
-            for resource in resources:
+            for resource, token in tokens.items():
                 self._parts.sure.pop(resource, None)
                 if self._told.get(resource) == token:
                     del self._told[resource]
             copies = (await self._own.read()).copies
-            gone = [lease for lun in luns for lease in copies.get(lun, ()) if goes(lease)]
+            gone = {lease.resource for lun in luns for lease in copies.get(lun, ()) if goes(lease)}
             await self._own.drop(goes)
             for lun in luns:
-                gone += await self._disks.remove(lun, goes, entry)
-        if lost := resources - {lease.resource for lease in gone}:
-            raise LeaseLost(f"not held under token {token} any more: {', '.join(map(str, sorted(lost)))}")
+                gone.update(lease.resource for lease in await self._disks.remove(lun, goes, entries))
+        check_released([each for each in releases if each.resource not in gone])
 
     async def note(self, resources: Collection[ResourceId], facts: Mapping[str, str]) -> None:
         """Add facts for people to this boot's leases of these resources. The tokens stay."""

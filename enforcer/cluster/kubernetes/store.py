@@ -31,7 +31,7 @@ from enforcer.cluster.kubernetes.stops import Stops
 from enforcer.cluster.kubernetes.taints import Taints
 from enforcer.cluster.retiring import check_retire
 from enforcer.cluster.session import SessionFacts
-from enforcer.model.clean_release import CleanRelease
+from enforcer.model.clean_release import Release
 from enforcer.model.deadlines import Deadlines
 from enforcer.model.errors import EnforcerError, NodeLive
 from enforcer.model.lease import UNHEARD, Claim, Denied, Granted, HeldLease, Holder, Lease, NodeRecord, Standing
@@ -105,11 +105,11 @@ class KubernetesStore:
             return Denied.by(error)
 
     async def release(self, resources: frozenset[ResourceId], token: int) -> None:
-        await self._grants.release(resources, token)
+        await self._grants.release([Release(resource, token) for resource in resources])
 
-    async def release_clean(self, record: CleanRelease, token: int) -> None:
+    async def release_all(self, releases: Sequence[Release]) -> None:
         """See KeepsCleanReleases."""
-        await self._grants.release(frozenset({record.resource}), token, record)
+        await self._grants.release(releases)
 
     async def clear_clean(self, resources: Collection[ResourceId]) -> bool:
         """See KeepsCleanReleases."""

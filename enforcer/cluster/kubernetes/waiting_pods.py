@@ -12,7 +12,7 @@ import re
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
-from enforcer.cluster.etcd.records import MAX_FACT
+from enforcer.cluster.claims import MAX_FACT
 from enforcer.model.intent import Intent
 from enforcer.model.workload import Workload
 

@@ -28,7 +28,7 @@ import asyncio
 import contextlib
 import logging
 import random
-from collections.abc import Callable, Collection, Coroutine, Mapping
+from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar
@@ -37,6 +37,7 @@ from enforcer.cluster import state_room
 from enforcer.cluster.claims import (
     Witness,
     check_fence,
+    check_released,
     exclusive_only,
     judge,
     near,
@@ -46,7 +47,7 @@ from enforcer.cluster.claims import (
     under_token,
     without,
 )
-from enforcer.cluster.etcd.records import trim_facts, utc_now
+from enforcer.cluster.etcd.records import utc_now
 from enforcer.cluster.highest_tokens import HighestTokens
 from enforcer.cluster.retiring import check_retire
 from enforcer.cluster.sanlock import records as sanlock_records
@@ -62,7 +63,7 @@ from enforcer.cluster.sanlock.records import Records
 from enforcer.cluster.sanlock.rosters import SanlockRosters
 from enforcer.cluster.sanlock.snapshot import Moment, gone, registered
 from enforcer.cluster.sure_tokens import SureTokens
-from enforcer.model.clean_release import CleanRelease
+from enforcer.model.clean_release import Release
 from enforcer.model.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Holder, Lease, NodeRecord, Standing
 from enforcer.model.lease_names import is_name
@@ -181,7 +182,7 @@ class SanlockStore:
                 return Granted(token, tuple(ruling.mine[r] for r in ruling.wanted), fresh), now.records
             for lease in ruling.mine.values():  # a write that has failed may still reach the disk
                 self._sure.doubt(lease.resource, lease.token)
-            new = ruling.leases(now.token, utc_now(), self._promised(claims, ruling.mine.values()), trim_facts(facts))
+            new = ruling.leases(now.token, utc_now(), self._promised(claims, ruling.mine.values()), facts)
             gone = [*(h.lease for h in ruling.taken_over), *ruling.mine.values()]
             kept = without(now.records.leases, gone)
             luns = {r.lun for r in ruling.wanted if not is_name(r.lun)}  # see etcd/grants.py
@@ -223,11 +224,7 @@ class SanlockStore:
         return Guarantee.RESERVATION if {offered, *before} == {Guarantee.RESERVATION} else Guarantee.NONE
 
     async def release(self, resources: frozenset[ResourceId], token: int) -> None:
-        await self._release(resources, token, ())
-
-    async def release_clean(self, record: CleanRelease, token: int) -> None:
-        """See KeepsCleanReleases."""
-        await self._release(frozenset({record.resource}), token, (record,))
+        await self.release_all([Release(resource, token) for resource in resources])
 
     async def clear_clean(self, resources: Collection[ResourceId]) -> bool:
         """See KeepsCleanReleases."""
@@ -238,26 +235,26 @@ class SanlockStore:
 
         return await self._change(work, CALL_S)
 
-    async def _release(self, resources: frozenset[ResourceId], token: int, clean: tuple[CleanRelease, ...]) -> None:
-        for resource in resources:
+    async def release_all(self, releases: Sequence[Release]) -> None:
+        """See KeepsCleanReleases."""
+        for resource, token, _ in releases:
             if self._told.get(resource) == token:
                 del self._told[resource]
             self._sure.doubt(resource, token)
 
-        def work(now: Moment) -> tuple[list[str], Records]:
-            names = {(resource.lun, resource.path) for resource in resources}
+        def work(now: Moment) -> tuple[set[Release], Records]:
+            names = {(each.resource.lun, each.resource.path) for each in releases}
             named = (x for x in now.records.leases if (x.resource.lun, x.resource.path) in names)
-            ours = [lease for lease in named if self._same_boot(lease.holder)]
-            mine = under_token({lease.resource: lease for lease in ours}, resources, token)
-            kept = without(now.records.leases, [lease for lease in ours if lease.resource in mine])
-            new = tuple(record for record in clean if mine and stays_clean(record, near(kept, clean)))
-            after = replace(now.records, leases=kept, cleans=now.records.cleans + new)
-            return [str(r) for r in sorted(resources) if r not in mine], after
+            ours = {lease.resource: lease for lease in named if self._same_boot(lease.holder)}
+            mine = under_token(ours, releases)
+            kept = without(now.records.leases, [ours[each.resource] for each in mine])
+            new = tuple(clean for _, _, clean in mine if clean and stays_clean(clean, near(kept, [clean])))
+            return {*releases} - {*mine}, replace(now.records, leases=kept, cleans=now.records.cleans + new)
 
         lost = await self._change(work, CALL_S)
-        self._sure.ended(resources, token)
-        if lost:
-            raise LeaseLost(f"not held under token {token} any more: {', '.join(lost)}")
+        for resource, token, _ in releases:
+            self._sure.ended([resource], token)
+        check_released(lost)
 
     # -- reading ---------------------------------------------------------------------------------------------------
 

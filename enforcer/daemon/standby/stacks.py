@@ -28,7 +28,7 @@ def held_by_others(leases: Iterable[HeldLease], node: str) -> list[HeldStack]:
     mine = {lease.resource for lease in writers if lease.holder.node == node}
     stacks: dict[tuple[str, object], list[Lease]] = {}
     for lease in (lease for lease in writers if lease.resource not in mine):
-        grant = min(pools_in(lease.facts), default=None) or lease.token  # md takes one member after the other
+        grant = min(pools_in(lease.facts), default=None) or lease.use  # md takes one member after the other
         stacks.setdefault((lease.holder.node, grant), []).append(lease)
     return [
         HeldStack(holder, tuple((x.resource, x.token, x.guarantee) for x in found), tuple(found))

@@ -15,7 +15,7 @@ from enforcer.storage.reservations import key_of_node, same_node
 from enforcer.storage.two_commands import both
 from enforcer.storage.vetoes import lvm, mmp, ocfs2, reservation, sanlock
 from enforcer.storage.vetoes.local import Local
-from enforcer.storage.vetoes.marks import ANY_DEVICE, Damaged, Mark, damaged
+from enforcer.storage.vetoes.marks import ANY_DEVICE, Damaged, Mark, behind, damaged
 from enforcer.storage.vetoes.medium import Medium, initiators_of, refuses_flush
 
 HEAD_BYTES: Final = 1 << 14  # where every format begins: OCFS2's superblock ends at 12 KiB
@@ -27,6 +27,8 @@ def look(
     since_release: Callable[[bytes], tuple[Mark, ...]] = lambda _: (),
     path: str = ANY_DEVICE,
     lun: str = ANY_DEVICE,
+    *,
+    with_reservation: bool = True,
 ) -> tuple[Mark, ...]:
     """All marks on the disk, also excusable ones. Raises OSError if it cannot be read.
 
@@ -34,12 +36,13 @@ def look(
     a record of the last release shows. ``path`` and ``lun``: the device file and its LUN, for the remedies.
     """
     read_reservation = partial(_reservation, medium, local, path, lun)
-    head, reserved = both(lambda: medium.read(0, HEAD_BYTES), read_reservation)
+    read_head = partial(medium.read, 0, HEAD_BYTES)
+    head, reserved = both(read_head, read_reservation) if with_reservation else (read_head(), ())
     if reserved is None:  # the kernel has held the read back until that was over
         reserved = read_reservation() or ()
     readers: dict[str, Callable[[], tuple[Mark, ...]]] = {
         sanlock.LAYER: lambda: sanlock.marks(head, medium.read),
-        lvm.LAYER: lambda: lvm.marks(head, medium.read, lambda: local().no_system_id),
+        lvm.LAYER: lambda: lvm.marks(head, behind(head, medium.read), lambda: local().no_system_id),
         mmp.LAYER: lambda: mmp.marks(head, medium.read, path),
         ocfs2.LAYER: lambda: ocfs2.marks(head, medium.read, lambda: local().ocfs2, path),
     }

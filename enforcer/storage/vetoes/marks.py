@@ -125,3 +125,8 @@ def _unknown(mark: Mark, facts: MarkOwners) -> str:
     if fact is not None:
         return f"that is newer than what is known of {mark.owner}: {fact.why}"
     return f"nothing says that {mark.owner or 'its owner'} was fenced or has let go"
+
+
+def behind(start: bytes, read: Read) -> Read:
+    """Read from a disk only what its first bytes, which were just read, do not have."""
+    return lambda at, length: start[at : at + length] if at + length <= len(start) else read(at, length)

@@ -15,8 +15,9 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 
+from enforcer.cluster.claims import touched
 from enforcer.cluster.store import KeepsCleanReleases, LeaseStore
-from enforcer.model.clean_release import CleanRelease
+from enforcer.model.clean_release import CleanRelease, Release
 from enforcer.model.disk_content import is_content_name
 from enforcer.model.errors import EnforcerError, LeaseLost
 from enforcer.model.lease import Denied, Granted, Lease, Standing
@@ -27,6 +28,7 @@ from enforcer.storage.lvm.tables import is_internal
 from enforcer.storage.vetoes import medium, recovery
 from enforcer.storage.vetoes.marks import Mark
 from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.joint_releases import JointReleases
 
 log = logging.getLogger(__name__)
 STATE = Patience(4.0)  # then the lease goes without a record, because another node may wait for it
@@ -38,6 +40,7 @@ class CleanReleases:
 
     def __init__(self, store: LeaseStore, devices: Devices, disks: DiskAccess) -> None:
         self._store, self._devices, self._disks = store, devices, disks
+        self._joint = JointReleases(store) if isinstance(store, KeepsCleanReleases) else None
         self._before: dict[ResourceId, CleanRelease] = {}  # of leases under which nothing was permitted yet
         self._mounted: set[ResourceId] = set()
         self._read_only: set[ResourceId] = set()  # whose record a reader keeps
@@ -56,9 +59,8 @@ class CleanReleases:
     def used(self, leases: Collection[Lease], kind: str) -> None:
         """Note that a use begins under these leases. A reader changes nothing, so it gives the record back."""
         leases = [lease for lease in leases if lease.mode is not Mode.PR]
-        for record in list(self._before.values()):
-            if any(record.is_touched_by(lease.resource, lease.extents) for lease in leases):
-                del self._before[record.resource]
+        for record in touched(self._before.values(), leases):
+            del self._before[record.resource]
         if kind == UseKind.MOUNT:
             self._mounted.update(lease.resource for lease in leases)
 
@@ -109,12 +111,13 @@ class CleanReleases:
         resource = lease.resource
         if self._unanswered.get(resource, lease.token) != lease.token:
             self._forget(resource)  # a late grant was picked up, and another node may have come and gone before it
-        keeps = self._store if isinstance(self._store, KeepsCleanReleases) else None
-        record = keeps and (self._before.get(resource) if unused or lease.mode is Mode.PR else await self._now(lease))
+        record = self._before.get(resource)
+        if self._joint and not (unused or lease.mode is Mode.PR):
+            record = await self._now(lease)
         self._unanswered[resource] = lease.token
         try:
-            if keeps and record:
-                await wait_for(keeps.release_clean(record, lease.token))
+            if self._joint:
+                await wait_for(self._joint.release(Release(resource, lease.token, record)))
             else:
                 await wait_for(self._store.release(frozenset({resource}), lease.token))
         except LeaseLost:

@@ -11,12 +11,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Collection, Container, Mapping, Sequence
+from enum import Flag, auto
 from functools import partial
 from typing import Any
 
 from enforcer.model.errors import EnforcerError
-from enforcer.model.resource import Device, ResourceId
-from enforcer.model.volumes import volume_name
+from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.model.volumes import is_on_volumes, volume_name
 from enforcer.storage import caches, dmtable, paths
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
 from enforcer.storage.lvm.tables import is_internal
@@ -28,6 +29,18 @@ from enforcer.workflow.disks.use_counts import Uses
 CACHES = Patience(8.0, step="the cached blocks of {}")
 
 
+class Layers(Flag):
+    """The devices of a use: those on logical volumes, and all others."""
+
+    DISKS = auto()
+    VOLUMES = auto()
+    ALL = DISKS | VOLUMES
+
+
+def layer_of(device: Device) -> Layers:
+    return Layers.VOLUMES if is_on_volumes(device) else Layers.DISKS
+
+
 class Freshness:
     """Drops what is cached of a LUN; what is in use here already was never out of our hands."""
 
@@ -37,31 +50,38 @@ class Freshness:
         self._known: dict[str, int] = {}  # by LUN, the token of the last grant that we know of
 
     async def renew(
-        self, lun: str, wanted: Collection[ResourceId], ours: Container[ResourceId], more: Sequence[Question] = ()
+        self,
+        lun: str,
+        wanted: Collection[ResourceId],
+        ours: Container[ResourceId],
+        more: Sequence[Question],
+        starts: Mapping[DevNum, bytes],
+        layers: Layers,
     ) -> tuple[str, list[Any]]:
         """Before ``wanted`` on the LUN is used. Why that could not be done, or ""; and the answers to ``more``.
 
         ``ours``: what is live here and not stale; devices that it covers never were out of our hands. ``more`` is asked
-        after the cached blocks have gone. It has no answers if the partition table has changed.
+        after the cached blocks have gone, and fills ``starts``. It has no answers if the partition table has changed.
         """
         met = (self._devices.known[dev].device for resource in wanted for dev in self._devices.meeting(resource))
         near = {device.dev: device for device in (*met, *self._devices.beside_volumes(lun))}
         cached = [
             device
             for device in sorted(near.values(), key=lambda d: (len(d.below), d.dev), reverse=True)  # upper ones first
-            if any(r.lun == lun for r in device.resources)
+            if layer_of(device) in layers
+            and any(r.lun == lun for r in device.resources)
             and not all(most_specific(ours, r) is not None for r in device.resources)
         ]
         drops = [Question(CACHES, d.dev, partial(caches.drop_caches, self._disks, d.dev)) for d in cached]
-        tables = self._partitions.questions(lun)
-        answers = await self._disks.ask_in_turn([*drops, *tables, *more], in_order=len(drops))
+        tables = self._partitions.questions(lun, starts) if Layers.DISKS in layers else []
+        answers = await self._disks.ask_in_turn([*drops, *more, *tables], in_order=len(drops))
         for device, failed in zip(cached, answers, strict=False):
             if failed is not None and (trouble := await self._still_cached(device, failed)):
                 return trouble, []
-        seen = {each.about: table for each, table in zip(tables, answers[len(drops) :], strict=False)}
+        seen = {each.about: table for each, table in zip(tables, answers[len(drops) + len(more) :], strict=False)}
         moved = self._partitions.changed(seen)  # then the kernel has looked for the answers in the wrong place
-        trouble = await self._partitions.renew(lun, wanted, seen)
-        return trouble, [] if moved else answers[len(drops) + len(tables) :]
+        trouble = await self._partitions.renew(lun, wanted, seen) if Layers.DISKS in layers else ""
+        return trouble, [] if moved else answers[len(drops) : len(drops) + len(more)]
 
     async def after_handover(self, resources: Collection[ResourceId]) -> str:
         """Drop what was cached of these resources while another node could write too. Returns the trouble, or ""."""

@@ -85,9 +85,9 @@ class PartitionTables:
         finally:
             self._looks.pop(device.dev, None)
 
-    def questions(self, lun: str) -> list[Question]:
-        """What :meth:`renew` has to know of the LUN."""
-        return [self._question(device) for device in self._wholes(lun)]
+    def questions(self, lun: str, starts: Mapping[DevNum, bytes]) -> list[Question]:
+        """What :meth:`renew` has to know of the LUN. ``starts``: the first bytes of the disks that were just read."""
+        return [self._question(device, starts) for device in self._wholes(lun)]
 
     def changed(self, tables: Mapping[DevNum, Any]) -> bool:
         """True if the kernel knows an older table than one of these answers. :meth:`renew` has it read the new one."""
@@ -141,7 +141,7 @@ class PartitionTables:
 
         async def again() -> None:
             nonlocal tables
-            questions = self.questions(lun)
+            questions = self.questions(lun, {})
             answers = await self._disks.ask_in_turn(questions, in_order=0)
             tables = {each.about: answer for each, answer in zip(questions, answers, strict=True)}
             for error in reasons_to_wait():
@@ -211,16 +211,16 @@ class PartitionTables:
         return maps or [d for d in disks if d.size_bytes] or disks  # an unavailable port tells no size
 
     async def _table(self, device: Device) -> TableSeen:
-        seen: TableSeen = await self._disks.ask(*self._question(device))
+        seen: TableSeen = await self._disks.ask(*self._question(device, {}))
         return seen
 
-    def _question(self, device: Device) -> Question:
+    def _question(self, device: Device, starts: Mapping[DevNum, bytes]) -> Question:
         one_of_several = not device.below and any(len(self._wholes(r.lun)) > 1 for r in device.resources)
 
         def read() -> TableSeen:
             if one_of_several:
                 require_access(self._disks, device.dev)
-            return caches.partition_table(self._disks, device.dev)
+            return caches.partition_table(self._disks, device.dev, starts.get(device.dev, b""))
 
         return Question(TABLE, device.dev, read)
 

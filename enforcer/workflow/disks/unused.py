@@ -244,8 +244,8 @@ class GoneDisks:
 
 
 def _ties(lease: Lease) -> set[object]:
-    """List what the leases of one filesystem may have in common: the token of their grant, or their btrfs."""
-    return {lease.token, *(pool for pool in pools_in(lease.facts) if pool.kind is PoolKind.BTRFS)}
+    """List what the leases of one filesystem may have in common: their grant, or their btrfs."""
+    return {lease.use, *(pool for pool in pools_in(lease.facts) if pool.kind is PoolKind.BTRFS)}
 
 
 def _is_disk(device: Device) -> bool:

@@ -34,7 +34,7 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import HOST, Denied, HeldLease, Liveness, Standing
 from enforcer.model.request_clock import during, left_s, own_limits
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId
-from enforcer.model.volumes import is_change, is_volume
+from enforcer.model.volumes import is_change, is_on_volumes, is_volume
 from enforcer.storage._commands.access import require_access
 from enforcer.storage._commands.not_now import passes, until_ready
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
@@ -88,6 +88,7 @@ class Look:
     here: Callable[[], Local]
     questions: list[Question]
     read_s: dict[DevNum, float] = field(default_factory=dict)  # monotonic clock, when each medium was read
+    starts: dict[DevNum, bytes] = field(default_factory=dict)  # the first bytes of the paths that were read
 
 
 class Vetoes:
@@ -138,14 +139,17 @@ class Vetoes:
         let_go = self._let_go.setdefault(resource.lun, {})
         let_go.setdefault(resource, {}).update(dict.fromkeys(_names(held), Silence(time.time(), how)))
 
-    def look(self, wanted: Collection[ResourceId]) -> Look:
-        """How to look at the disks of ``wanted``."""
+    def look(self, wanted: Collection[ResourceId], is_unreserved: Callable[[], bool] = lambda: False) -> Look:
+        """How to look at the disks of ``wanted``. ``is_unreserved()``: their reservations need not be read now."""
         here = functools.cache(lambda: local.learn(self._node, root=self._disks.root))
         media = self._media(wanted)
-        read_s: dict[DevNum, float] = {}
+        read_s, starts = dict[DevNum, float](), dict[DevNum, bytes]()
+        # A reservation is of the whole LUN, so the disk below a volume tells it.
+        below = {r.lun for paths in media if not is_on_volumes(paths[0]) for r in paths[0].resources}
 
         def read(paths: list[Device]) -> tuple[Device, tuple[Mark, ...]]:
-            found = self._read(paths, here)
+            is_told = is_on_volumes(paths[0]) and all(r.lun in below for r in paths[0].resources)
+            found = self._read(paths, here, starts, with_reservation=not (is_told or is_unreserved()))
             if found is None:
                 read_s.pop(paths[0].dev, None)
                 return paths[0], ()
@@ -153,7 +157,7 @@ class Vetoes:
             return found
 
         questions = [Question(MARKS, paths[0].dev, functools.partial(read, paths)) for paths in media]
-        return Look(media, here, questions, read_s)
+        return Look(media, here, questions, read_s, starts)
 
     async def against(
         self,
@@ -397,8 +401,15 @@ class Vetoes:
             return False  # a disk of their group, which only LVM has open
         return self._uses.seems_used(device.dev) and not all(r in wanted for r in device.resources)
 
-    def _read(self, paths: list[Device], here: Callable[[], Local]) -> tuple[Device, tuple[Mark, ...]] | None:
+    def _read(
+        self, paths: list[Device], here: Callable[[], Local], starts: dict[DevNum, bytes], *, with_reservation: bool
+    ) -> tuple[Device, tuple[Mark, ...]] | None:
         """By the first path that can be read. None if nobody can open any. Raises OSError."""
+
+        def since_release(device: Device, start: bytes) -> tuple[Mark, ...]:
+            starts[device.dev] = start
+            return self.cleans.marks(device, start)
+
         troubles: list[OSError] = []
         # A path that was found while its port was unavailable has no size, and would show no mark.
         for device in [each for each in paths if each.size_bytes] or paths:
@@ -406,8 +417,8 @@ class Vetoes:
                 if len(paths) > 1 and not device.name.startswith("dm-"):
                     require_access(self._disks, device.dev)
                 with medium.opened(self._disks, device.dev) as disk:
-                    since_release = functools.partial(self.cleans.marks, device)
-                    return device, look(disk, here, since_release, device.path, quote(device.resources[0].lun))
+                    hear, lun = functools.partial(since_release, device), quote(device.resources[0].lun)
+                    return device, look(disk, here, hear, device.path, lun, with_reservation=with_reservation)
             except OSError as error:
                 if error.errno not in _NOBODY_CAN:
                     troubles.append(error)

@@ -35,6 +35,7 @@ from enforcer.workflow.leasing._binding import Binding
 from enforcer.workflow.leasing._grant_checks import GrantChecks
 from enforcer.workflow.leasing._usable import make_usable
 from enforcer.workflow.leasing.adoption import Adoption, adopt, take_up
+from enforcer.workflow.leasing.disk_checks import DiskChecks
 from enforcer.workflow.leasing.holdings import Held
 from enforcer.workflow.leasing.idle_luns import IdleLuns
 from enforcer.workflow.leasing.kept_leases import KeptLeases
@@ -94,6 +95,7 @@ class Leases:
         self._releases = Releases(ledger, uses, self._partitions, self._vacancy, self.cleans)
         self._comparison = StoreComparison(client, ledger, self._vetoes, self._freshness)
         self.idle = IdleLuns(ledger, self.paths, self._vacancy, self._vetoes, self._freshness, checks)
+        self._disk_checks = DiskChecks(ledger, self.paths, self._vetoes, self._freshness, self._scans)
         self._taking = taking.Taking(
             client,
             ledger,
@@ -101,12 +103,10 @@ class Leases:
             sharing=self._sharing,
             readers=self.readers,
             waivers=self.waivers,
-            paths=self.paths,
             vetoes=self._vetoes,
-            freshness=self._freshness,
+            disks=self._disk_checks,
             binding=binding,
             checks=checks,
-            scans=self._scans,
             fences_itself=fences_itself,
         )
 
@@ -173,7 +173,7 @@ class Leases:
             for lease in outcome.leases:
                 self._held.happened(lease.resource, lifecycle.Granted(lease.token, fresh=False, idle=False), lease)
             self._ledger.publish()
-            if denied := await self._taking.drop_after_handover(resources):
+            if denied := await self._disk_checks.drop_after_handover(resources):
                 log.info("after a hand-over: %s; the next request tries again", denied.reason)
             return None
 

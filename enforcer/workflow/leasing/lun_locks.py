@@ -3,6 +3,9 @@
 
 While the store is silent the first in the queue uses up its budget, and all behind it would run into their deadline
 with no reason to give. So who comes to its turn with little left is denied for the reason that came while it waited.
+
+Each logical volume has a turn of its own, which comes before that of its LUN. Work that concerns only the volume needs
+no other, so a slow one holds up no neighbour.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ import asyncio
 import contextlib
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 
 from enforcer.cluster.store import LeaseStore
@@ -18,9 +22,11 @@ from enforcer.model import request_clock
 from enforcer.model.lease import Claim, Denied, Granted, Standing
 from enforcer.model.resource import ResourceId
 from enforcer.model.steps import Steps
+from enforcer.model.volumes import is_volume
 
 LAST_TRY_S = 3.0  # with less left there is no point in asking a store that has just been silent
 _SILENCE_NS = 60 * 10**9  # a silence only answers callers who came before it, and none waits so long
+_OTHER_WORK = "other work on the same disk"
 _BEHIND = "its turn after {}"
 
 
@@ -61,7 +67,7 @@ class _Ahead:
 
 
 class Turns:
-    """Locks by LUN, taken in the order of the names. ``now_ns``: boot clock."""
+    """Locks by volume and by LUN, each kind taken in the order of the names. ``now_ns``: boot clock."""
 
     def __init__(self, now_ns: Callable[[], int]) -> None:
         self.now_ns = now_ns
@@ -70,38 +76,49 @@ class Turns:
         self._waiting = Counter[str]()
         self._silences: dict[str, tuple[int, Denied]] = {}  # LUN -> when the store last knew nothing of it, and why
 
+    def of(self, resources: Collection[ResourceId], work: str = _OTHER_WORK) -> AbstractAsyncContextManager[None]:
+        """Have the turn on every volume and LUN of ``resources``. ``work`` names it to those who wait."""
+        return self._of([*_volumes(resources), *_luns(resources)], work)
+
+    def of_volumes(
+        self, resources: Collection[ResourceId], work: str = _OTHER_WORK
+    ) -> AbstractAsyncContextManager[None]:
+        """Do the same for the volumes alone."""
+        return self._of(_volumes(resources), work)
+
+    def of_luns(self, resources: Collection[ResourceId], work: str = _OTHER_WORK) -> AbstractAsyncContextManager[None]:
+        """Do the same for the LUNs alone, with the turn on the volumes."""
+        return self._of(_luns(resources), work)
+
     @contextlib.asynccontextmanager
-    async def of(
-        self, resources: Collection[ResourceId], work: str = "other work on the same disk"
-    ) -> AsyncIterator[None]:
-        """Wait for the turn on every LUN of ``resources``, and have it. ``work`` names it to those who wait."""
+    async def _of(self, names: list[str], work: str) -> AsyncIterator[None]:
         async with contextlib.AsyncExitStack() as stack:
-            for lun in sorted({r.lun for r in resources}):
-                lock = self._locks.setdefault(lun, asyncio.Lock())
-                stack.callback(self._forget_if_idle, lun)
+            for name in names:
+                lock = self._locks.setdefault(name, asyncio.Lock())
+                stack.callback(self._forget_if_idle, name)
                 steps = request_clock.own_steps()
                 wait = stack.enter_async_context(lock)
-                if queued := lock.locked() or self._waiting[lun]:
-                    wait = request_clock.during((_BEHIND, _Ahead(self._last[lun], steps, self.now_ns)), wait)
-                self._waiting[lun] += 1
+                if queued := lock.locked() or self._waiting[name]:
+                    wait = request_clock.during((_BEHIND, _Ahead(self._last[name], steps, self.now_ns)), wait)
+                self._waiting[name] += 1
                 try:
                     await wait
                 finally:
-                    self._waiting[lun] -= 1
+                    self._waiting[name] -= 1
                 turn = _Turn(work, steps, self.now_ns())
                 if queued:
-                    self._last[lun].next = turn
-                self._last[lun] = turn
+                    self._last[name].next = turn
+                self._last[name] = turn
             yield
 
-    def _forget_if_idle(self, lun: str) -> None:
-        if lun in self._locks and not self._locks[lun].locked() and not self._waiting[lun]:
-            del self._locks[lun], self._waiting[lun]
-            self._last.pop(lun, None)
+    def _forget_if_idle(self, name: str) -> None:
+        if name in self._locks and not self._locks[name].locked() and not self._waiting[name]:
+            del self._locks[name], self._waiting[name]
+            self._last.pop(name, None)
 
-    def wanted(self, lun: str) -> bool:
-        """Tell whether somebody waits for the turn on this LUN."""
-        return self._waiting[lun] > 0
+    def wanted(self, resource: ResourceId) -> bool:
+        """Tell whether somebody waits for the turn on this volume, or else on this LUN."""
+        return any(self._waiting[name] for name in (_volumes([resource]) if is_volume(resource) else [resource.lun]))
 
     async def ask(
         self,
@@ -123,3 +140,12 @@ class Turns:
             self._silences = {lun: each for lun, each in self._silences.items() if each[0] > old_ns}
             self._silences.update((lun, (self.now_ns(), outcome)) for lun in luns)
         return outcome
+
+
+def _volumes(resources: Collection[ResourceId]) -> list[str]:
+    """Name the outermost volume that each resource is, or lies in."""
+    return sorted({str(volume) for each in resources if (volume := next(filter(is_volume, each.wholes()), None))})
+
+
+def _luns(resources: Collection[ResourceId]) -> list[str]:
+    return sorted({each.lun for each in resources})

@@ -6,7 +6,8 @@ may have slipped in before. Then every device of the resource must prove to be u
 store told. Any doubt on the way leads back to LIVE, never forward.
 
 A few releases run at a time (``release_queue.py``). One that is slow is waited for until somebody else wants its LUN.
-One that has failed is tried again after growing pauses.
+One that has failed is tried again after growing pauses. The volumes of one LUN are released side by side, and need the
+LUN's turn only for its reservation.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from enforcer.model.kept import Cause, Kept
 from enforcer.model.lifecycle import Action
 from enforcer.model.pools import PoolKind, is_pool, pools_in
 from enforcer.model.resource import DevNum, ResourceId
-from enforcer.model.volumes import is_change
+from enforcer.model.volumes import is_change, is_volume
 from enforcer.storage.disk_access import PROCESSES
 from enforcer.workflow.disks.clean_releases import CleanReleases
 from enforcer.workflow.disks.grips import most_specific
@@ -50,6 +51,7 @@ _STORE_LATE_S = 3.0  # then a release makes way for a caller who wants its LUN
 _STORE_S = 15.0  # a call that got lost must not keep the lease for long after the store is back
 _REST = 3  # times the duration of a look that has found a use, until the next look
 _LONGEST_REST_S = 60.0
+_WORK = "the release of a lease of the same disk"
 _NOT_TAKEN_BACK = "the lease store has not released it"
 _NOT_RULED_OUT = Kept(Cause.PROCESSES, "a scan of all processes has not ruled out a use")
 
@@ -225,7 +227,7 @@ class Releases:
 
         ``is_needless`` is asked when it is the LUN's turn. A lease stays while its LUN may be reserved.
         """
-        async with self._ledger.turns.of(frozenset({resource}), "the release of a lease of the same disk"):
+        async with self._ledger.turns.of([resource], _WORK):
             held = self._held.get(resource)
             if held is None or self._ledger.reservations.concerns(resource.lun) or not is_needless():
                 return False
@@ -254,12 +256,12 @@ class Releases:
 
     async def _try(self, resource: ResourceId, held: Held | None, place: Place | None) -> None:
         """Give back a lease that seemed unused. Without a ``place``, somebody waits for this call."""
-        turn = self._ledger.turns.of(frozenset({resource}), "the release of a lease of the same disk")
+        turns = self._ledger.turns
         if held is None:
             if not is_pool(resource.lun):
-                await self._ledger.reservations.end_earlier(resource.lun, turn, self._held)
+                await self._ledger.reservations.end_earlier(resource.lun, turns.of([resource], _WORK), self._held)
             return
-        async with turn:
+        async with (turns.of_volumes if is_volume(resource) else turns.of)([resource], _WORK):
             if self._held.get(resource) is not held:
                 return
             devices = self._devices.counted_for(resource)
@@ -277,8 +279,7 @@ class Releases:
     def _waits_on(self, held: Held, late: Kept) -> bool:
         """Note why a release is late. It is waited for unless somebody else wants its LUN."""
         _keep(held, late)
-        lun = held.lease.resource.lun
-        return not (self._ledger.turns.wanted(lun) or self.queue.wanted(lun))
+        return not (self._ledger.turns.wanted(held.lease.resource) or self.queue.wanted(held.lease.resource))
 
     async def _unopened(self, held: Held, left_over: list[DevNum], place: Place | None) -> bool:
         doubt = Kept(Cause.OPEN, f"something in the kernel may have {left_over[0]} open")
@@ -327,10 +328,8 @@ class Releases:
         if place is not None and self._ledger.reservations.concerns(resource.lun):
             place.left_s = _LEAVING_S
         try:
-            beside = (self._held[r] for r in self._held.on(resource.lun) if r != resource)
-            others = (each.lease for each in beside if not each.release_sent)  # its next use would join anew
-            if not is_pool(resource.lun):
-                await self._ledger.reservations.give_up(held.lease, others)
+            if self._ledger.reservations.wanted and not is_pool(resource.lun):
+                await self._give_up(resource, held)
             cause, what = Cause.STORE, _NOT_TAKEN_BACK
             held.release_sent = True
             if self._cleans is not None:
@@ -342,6 +341,13 @@ class Releases:
         except (EnforcerError, OSError) as error:
             held.kept = Kept(cause, f"{what}: {str(error) or 'no answer'}")
             raise
+
+    async def _give_up(self, resource: ResourceId, held: Held) -> None:
+        """End the reservation if this is the LUN's last lease. No grant may come between that decision and its end."""
+        async with self._ledger.turns.of_luns([resource] if is_volume(resource) else [], _WORK):
+            beside = (self._held[r] for r in self._held.on(resource.lun) if r != resource)
+            others = (each.lease for each in beside if not each.release_sent)  # its next use would join anew
+            await self._ledger.reservations.give_up(held.lease, others)
 
     async def _store_call(self, held: Held, place: Place | None, call: Awaitable[None]) -> None:
         """Wait for the store. The release keeps its place meanwhile: more calls would only make a slow store slower."""

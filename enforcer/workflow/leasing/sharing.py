@@ -20,12 +20,14 @@ from enforcer.model.lease import CLAIM, Denied, Handover, Standing
 from enforcer.model.resource import Device, Mode, ResourceId
 from enforcer.storage import clusterfs
 from enforcer.workflow.disks._excuses import ANYBODY, Asker
+from enforcer.workflow.disks.grant_reads import GrantReads
 from enforcer.workflow.disks.grips import most_specific
 from enforcer.workflow.disks.lease_entries import HeldDevices
 from enforcer.workflow.disks.readers import Readers
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.leasing.holdings import Holdings
 
+Check = Callable[[GrantReads], Awaitable[Denied | None]]
 STALE_READER = "its reader may have seen another node's writes, or has several devices"
 UMOUNT_FIRST = "umount it here, then try again"
 
@@ -37,7 +39,7 @@ class Want:
     mode: Mode = Mode.EX
     counted: int = 0
     handover: Handover | None = None  # under which the asker may write
-    check: Callable[[], Awaitable[Denied | None]] | None = None  # is made after the grant, before anybody can write
+    check: Check | None = None  # is made after the grant, before anybody can write
     read_under: int = 0  # a reader is to become a writer: the token of the lease under which it has read
     raw: bool = False  # a block volume that pods share: the marks on it are theirs, and no objection
     asker: Asker = ANYBODY

@@ -7,18 +7,22 @@ import logging
 
 from enforcer.cluster.store import Telling
 from enforcer.model import lifecycle
+from enforcer.model.deadlines import ROUND_S, SECOND_NS
 from enforcer.model.lease import TAKEN_OVER, Guarantee, HeldLease
 from enforcer.model.resource import Mode, ResourceId
-from enforcer.model.volumes import AWAITED
+from enforcer.model.volumes import AWAITED, is_volume
 from enforcer.workflow.disks.freshness import Freshness
 from enforcer.workflow.disks.veto_checks import Vetoes
 from enforcer.workflow.leasing.adoption import is_disk
+from enforcer.workflow.leasing.holdings import granted_ns
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.ledger import Ledger
 from enforcer.workflow.leasing.others_leases import OnLun
 from enforcer.workflow.portions import PORTION, in_portions
 
 log = logging.getLogger(__name__)
+_FEW = 2  # of the volumes in flux, so many are compared at once
+_SETTLED_NS = ROUND_S * SECOND_NS
 
 
 class StoreComparison:
@@ -33,6 +37,7 @@ class StoreComparison:
         self._turns = ledger.turns
         self._vetoes = vetoes
         self._freshness = freshness
+        self._put_off = set[ResourceId]()  # by the last round
 
     async def refresh(self, now: Telling) -> tuple[HeldLease, ...]:
         """Learn from one look at the store, and return its leases."""
@@ -49,9 +54,12 @@ class StoreComparison:
                     self._held.forfeit([known.lease.resource])
             else:
                 theirs.append(known)
-        for resource in stored.keys() ^ self._held.keys() | {
+        differing = stored.keys() - self._held.keys() | {
             r for r, held in self._held.items() if stored.get(r) != (held.lease.token, held.lease.guarantee)
-        }:
+        }
+        # A burst of grants or releases overtakes the read. Most of these differences are gone by the next round.
+        self._put_off = set(sorted(filter(self._is_in_flux, differing - self._put_off))[_FEW:])
+        for resource in differing - self._put_off:
             await self._reconcile(resource)
         turns = self._ledger.last_grants = await now.last_grants()
         async for lun, before in self._others.replace(theirs, self._held):
@@ -65,6 +73,12 @@ class StoreComparison:
         self._freshness.outdated(self._freshness.had_by_others(turns, self._client.me.node))
         self._ledger.publish()
         return everything
+
+    def _is_in_flux(self, resource: ResourceId) -> bool:
+        """Tell whether it is a volume whose lease may have come or gone since the read."""
+        held = self._held.get(resource)
+        is_settled = held is not None and held.life.live and self._turns.now_ns() - granted_ns(held) > _SETTLED_NS
+        return is_volume(resource) and not is_settled
 
     async def _reconcile(self, resource: ResourceId) -> None:
         """The store and we disagree about one resource of ours; the store is right, and the stricter side wins."""

@@ -1,51 +1,51 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Takes the leases of one device, step by step. The order of the steps protects data.
 
-:meth:`Taking.take` has the steps up to the store's answer, and ``_granted`` has those after a grant. The first step
-that returns a refusal ends the way.
+``_grant`` has the steps in the LUN's turn, which also serve the first uses of other volumes that wait for that turn
+(``joint_grants.py``). ``_use`` has those of each single use. The first step that returns a refusal ends the way.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
+from typing import TypeVar
 
+from enforcer.cluster.claims import refusal
 from enforcer.model import lifecycle, request_clock
 from enforcer.model._replace import replace
 from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import COPY, Claim, Denied, Granted, Guarantee, HeldLease, Lease, Standing
+from enforcer.model.lease import COPY, Claim, Denied, Granted, Guarantee, HeldLease, Lease, Liveness, Standing
 from enforcer.model.lifecycle import Action
 from enforcer.model.pools import is_pool
 from enforcer.model.resource import Device, Mode, ResourceId, UseKind
 from enforcer.model.steps import STORE
-from enforcer.model.volumes import CHANGE
-from enforcer.workflow._evidence.proofs import Checked, InUse, NoBlocks
-from enforcer.workflow._evidence.scans import Scans
-from enforcer.workflow.disks.freshness import Freshness
+from enforcer.workflow._evidence.proofs import NoBlocks
 from enforcer.workflow.disks.grips import most_specific
-from enforcer.workflow.disks.partitions import Misplaced
-from enforcer.workflow.disks.path_checks import PathChecks
 from enforcer.workflow.disks.readers import Readers
 from enforcer.workflow.disks.veto_checks import Vetoes
 from enforcer.workflow.leasing._binding import Binding
 from enforcer.workflow.leasing._for_tables import ForTables
 from enforcer.workflow.leasing._grant_checks import GrantChecks
 from enforcer.workflow.leasing._usable import make_usable
+from enforcer.workflow.leasing.disk_checks import DiskChecks
 from enforcer.workflow.leasing.foresight import foreseen
 from enforcer.workflow.leasing.holdings import Unbroken, forgetful, grows
+from enforcer.workflow.leasing.joint_grants import Waiter, Waiters, in_the_way, part_for
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.lease_need import Need
 from enforcer.workflow.leasing.ledger import Ledger, Unpromised
+from enforcer.workflow.leasing.lun_locks import LAST_TRY_S
 from enforcer.workflow.leasing.releases import Releases
 from enforcer.workflow.leasing.sharing import STALE_READER, UMOUNT_FIRST, Sharing, Want, covers
 from enforcer.workflow.leasing.waivers import Waivers
 from enforcer.workflow.reservations import pool_evictions
 
+_Outcome = TypeVar("_Outcome", Denied, Denied | None, Granted | Denied)
 PERMIT_NS = 10_000_000_000  # how long a permitted caller may take to reach its device before the permit is forgotten
 MOST_POOLS = 8  # among the facts of one lease, of which a store keeps 16
 _RETAKE_S = 5.0  # of a caller's time, to give a lease back and take it again
-_CHANGED = Denied(Standing.UNKNOWN, "its lease or its reservation has changed meanwhile", remedy="try again")
 _STOPPED = Denied(
     Standing.UNKNOWN,
     "its lease was taken over, so its uses here are stopped",
@@ -65,16 +65,13 @@ class Taking:
         sharing: Sharing,
         readers: Readers,
         waivers: Waivers,
-        paths: PathChecks,
         vetoes: Vetoes,
-        freshness: Freshness,
+        disks: DiskChecks,
         binding: Binding | None = None,
         checks: GrantChecks | None = None,
-        scans: Scans | None = None,
         fences_itself: Callable[[], bool] = lambda: False,
     ) -> None:
         self._fences_itself = fences_itself
-        self._scans = scans
         self._checks = checks
         self._binding = binding
         self._client = client
@@ -88,9 +85,9 @@ class Taking:
         self._sharing = sharing
         self._readers = readers
         self._waivers = waivers
-        self._paths = paths
         self._vetoes = vetoes
-        self._freshness = freshness
+        self._disks = disks
+        self._waiters = Waiters(ledger.held)
 
     async def take(self, need: Need, budget_s: float) -> Granted | Denied:
         """Take all that ``need`` touches, or nothing, within ``budget_s`` seconds."""
@@ -122,69 +119,140 @@ class Taking:
         await self.release_left_over(need.device, need.want)
         if ours := self._ours(wanted, need):
             return ours
-        disks = frozenset(need.device.resources)
-        async with self._turns.of(disks), contextlib.AsyncExitStack() as pool_turn:
-            if self._checks is not None:
-                need = replace(need, new=tuple(self._checks.new_in(need, self._held)))
-            settled = (
-                self._ours(wanted, need)
-                or self._in_the_way(need)
-                or self._cannot_convert(need.want)
-                or await self._check_cluster(need, budget_s - (self._now_ns() - asked_ns) / 1e9)
-                or await self._check_paths(need, budget_s - (self._now_ns() - asked_ns) / 1e9)
-                or await self._look_at_reservations(disks, need)
-            )
-            if settled:
-                return settled
+        me, disks, end_ns = Waiter(need), need.device.resources, asked_ns + int(budget_s * 1e9)
+        async with self._turns.of_volumes(disks), contextlib.AsyncExitStack() as turn:
+            with self._waiters.waiting(me):
+                await turn.enter_async_context(self._turns.of_luns(disks))
+            if ours := self._ours(wanted, need):
+                return ours
+            if not self._stands(me.grant) and (denied := await self._grant(me, asked_ns, end_ns)):
+                return denied
+            if me.below is not None:
+                await turn.aclose()  # the rest concerns only its volume, and may be slow
+            return self._for_reader(need, await self._use(me, end_ns))
+
+    def _stands(self, grant: Granted | None) -> bool:
+        """Tell whether a grant that another use has got for this one is still as it was."""
+        held = [(self._held.get(lease.resource), lease) for lease in grant.leases] if grant else []
+        return bool(held) and all(now and now.life.live and now.lease.token == lease.token for now, lease in held)
+
+    async def _grant(self, me: Waiter, asked_ns: int, end_ns: int) -> Denied | None:
+        """Get the grant of a use, and of those that can share it."""
+        need = me.need = self._with_new(me.need)
+        me.grant = me.below = None
+        is_first, others = self._waiters.is_first_use(need), self._waiters.behind(me)
+        if denied := self._in_the_way(need) or self._cannot_convert(need.want):
+            return denied
+        if me.refusal is not None:
+            return await self._refused(need, me.refusal)
+        paths_ns = None if is_first and self._disks.are_confirmed(need.device.resources) else self._now_ns()
+        denied = await self._check_cluster(need, self._left_s(end_ns))
+        if denied := denied or (
+            None if paths_ns is None else await self._disks.against_paths(need, self._left_s(end_ns))
+        ):
+            return denied
+        others = [each for each in others if await self._may_share(each, end_ns)]
+        is_joint = bool(others)
+        denied = await self._serve(me, others, asked_ns, end_ns)
+        if denied and is_joint and not denied.blocking and self._left_s(end_ns) > LAST_TRY_S:
+            denied = await self._serve(me, others := [], asked_ns, end_ns)  # another one may have been the cause
+        if denied is None and is_first and me.grant is not None:
+            below = await self._disks.look_below(me.grant.leases, need, paths_ns)
+            for each in (me, *others):
+                each.below = below
+        return denied
+
+    async def _may_share(self, other: Waiter, end_ns: int) -> bool:
+        """Put another use before the checks that its grant must pass, as far as they depend on its volume."""
+        other.need = self._with_new(other.need)
+        if any(map(self._ledger.is_stopped, other.need.resources)) or self._in_the_way(other.need):
+            return False
+        return await self._check_cluster(other.need, self._left_s(end_ns)) is None
+
+    async def _serve(self, me: Waiter, others: list[Waiter], asked_ns: int, end_ns: int) -> Denied | None:
+        """Ask the store, and reserve the disks. Those that get no grant are taken out of ``others``."""
+        need, disks = me.need, frozenset(me.need.device.resources)
+        asked = disks.union(*(each.need.device.resources for each in others))
+        if denied := await self._look_at_reservations(asked, need):
+            return denied
+        async with contextlib.AsyncExitStack() as pool_turn:
             # All members of a pool need its turn, so it is had for the store alone, and always after that of disks.
-            await pool_turn.enter_async_context(self._turns.of(wanted - disks))
+            await pool_turn.enter_async_context(self._turns.of(need.resources - disks))
             with self._binding or contextlib.nullcontext():
-                outcome = await self._ask_and_evict(disks, need, asked_ns, budget_s)
+                outcome = await self._ask_and_evict(me, others, asked_ns, end_ns)
                 if isinstance(outcome, Denied):
-                    self._learn(outcome)
-                    if outcome.blocking and self._checks and self._checks.hear_refusal:
-                        await self._checks.hear_refusal(need.device, outcome.blocking)
-                else:
-                    outcome = await self._granted(outcome, need, budget_s, pool_turn)
-            if need.want.read_under and isinstance(outcome, Denied) and not outcome.blocking:
-                why = f"{outcome.reason}; its lease may stay exclusive until you umount it here"
-                return replace(outcome, reason=why)
-            return outcome
+                    return await self._refused(need, outcome)
+                return self._for_reader(need, await self._granted(outcome, [me, *others], end_ns, pool_turn))
+
+    async def _refused(self, need: Need, denied: Denied) -> Denied:
+        self._learn(denied)
+        if denied.blocking and self._checks and self._checks.hear_refusal:
+            await self._checks.hear_refusal(need.device, denied.blocking)
+        return self._for_reader(need, denied)
+
+    def _for_reader(self, need: Need, outcome: _Outcome) -> _Outcome:
+        """Tell a reader that was to become a writer what its refusal may have left."""
+        if need.want.read_under and isinstance(outcome, Denied) and not outcome.blocking:
+            return replace(outcome, reason=f"{outcome.reason}; its lease may stay exclusive until you umount it here")
+        return outcome
 
     async def _granted(
-        self, outcome: Granted, need: Need, budget_s: float, pool_turn: contextlib.AsyncExitStack
-    ) -> Granted | Denied:
-        """Make the disks ready for their first use after the store's grant, or say why the use cannot begin."""
+        self, outcome: Granted, uses: list[Waiter], end_ns: int, pool_turn: contextlib.AsyncExitStack
+    ) -> Denied | None:
+        """Do what all uses of a grant need, or say why none can begin. The others have the turn of their volumes."""
+        need, parts = uses[0].need, {each: part_for(each.need, outcome) for each in uses}
         disks = [lease for lease in outcome.leases if not is_pool(lease.resource.lun)]
-        granted = {lease.resource for lease in disks}
-        pools = {lease.resource for lease in outcome.leases} - granted
-        new = {resource for resource in granted if resource not in self._held}
-        if denied := self._enter(outcome, need):  # first of all: whatever happens next, we know what is ours
+        new = frozenset(lease.resource for lease in disks if lease.resource not in self._held)
+        late = [self._enter(parts[each], each.need) for each in uses]  # first: whatever happens, we know what is ours
+        if denied := next(filter(None, late), None):
             return self._publish() or denied
-        self._permit(outcome.leases, need)
-        for pool in pools:  # the permit keeps its lease
+        self._permit(parts[uses[0]].leases, need)
+        for pool in _pools(outcome):  # the permit keeps its lease
             make_usable(self._ledger, pool, NoBlocks())
         await pool_turn.aclose()
+        of_all = replace(need, new=tuple(resource for each in uses for resource in each.need.new))
         denied = (
-            await self._client.session.until_live(budget_s)
-            or await self._check_cluster(need, budget_s, granted=True)
+            await self._client.session.until_live(self._left_s(end_ns))
+            or await self._check_cluster(of_all, self._left_s(end_ns), granted=True)
             or await self._reserve(disks, need)
-            or await self._check_map(need)
-            or (None if need.in_use else await self.drop_after_handover(granted))
-            or await self._freshen(disks, need)
-            or await self._client.session.until_live(budget_s)  # the disks may have taken long
-            or self._lost_pool(pools)
+        )
+        if denied:
+            return self._unused(outcome, new, need, self._publish() or denied)
+        for each, part in parts.items():
+            each.grant, each.new = part, new & each.need.resources
+        return None
+
+    async def _use(self, me: Waiter, end_ns: int) -> Granted | Denied:
+        """Make the disks of a grant ready for one use, or say why it cannot begin."""
+        need, outcome = me.need, me.grant
+        assert outcome is not None, "it has a grant, or was refused"
+        self._permit(outcome.leases, need)
+        disks = [lease for lease in outcome.leases if not is_pool(lease.resource.lun)]
+        denied = (
+            await self._disks.against_use(disks, need, me.below)
+            or await self._client.session.until_live(self._left_s(end_ns))  # the disks may have taken long
+            or self._lost_pool(_pools(outcome))
         )
         # what was granted is ours, refused or not: its uses are counted for it, and it is promised
         if denied := self._publish() or denied:
-            if need.request is not None:
-                self._held.refused(new)
-                self.permit_over(need.request)
-            self._releases.look_soon(granted | pools)
-            return denied
+            return self._unused(outcome, me.new, need, denied)
         self._permit(outcome.leases, need)
         self._vetoes.cleans.used(outcome.leases, need.facts.get("kind", ""))
         return outcome
+
+    def _unused(self, outcome: Granted, new: Iterable[ResourceId], need: Need, denied: Denied) -> Denied:
+        """Let the leases of a grant go again, because of this refusal."""
+        if need.request is not None:
+            self._held.refused(resource for resource in new if resource in self._held)
+            self.permit_over(need.request)
+        self._releases.look_soon(lease.resource for lease in outcome.leases)
+        return denied
+
+    def _with_new(self, need: Need) -> Need:
+        return replace(need, new=tuple(self._checks.new_in(need, self._held))) if self._checks else need
+
+    def _left_s(self, end_ns: int) -> float:
+        return (end_ns - self._now_ns()) / 1e9
 
     def _publish(self) -> Denied | None:
         """Publish a grant. Without its promise, it does not reach the guard's table."""
@@ -254,13 +322,6 @@ class Taking:
             return None
         return await self._checks.against(need.device, need.new, need.want.mode, left_s, granted=granted)
 
-    async def _check_paths(self, need: Need, left_s: float) -> Denied | None:
-        """Check that the paths still lead to the LUN. A use that has begun needs its lease anyway."""
-        if need.in_use or need.ties:
-            return None
-        request_clock.step(("the paths of {}", need.device.dev))
-        return await self._paths.against(need.device, left_s)
-
     async def _look_at_reservations(self, disks: frozenset[ResourceId], need: Need) -> Denied | None:
         """Find out whether a writer's disks can be reserved, before its lease promises that."""
         if need.want.mode is Mode.PR:
@@ -268,35 +329,50 @@ class Taking:
         request_clock.step(("the reservation of {}", need.device.dev))
         return await self._ledger.reservations.look(disks, in_use=need.in_use)
 
-    async def _ask_and_evict(
-        self, wanted: frozenset[ResourceId], need: Need, asked_ns: int, budget_s: float
-    ) -> Granted | Denied:
-        """Ask the store. If the storage can be made to refuse all who are in the way, ask again after that.
-
-        ``wanted``: the disks, without the pools.
-        """
-
-        def left_s() -> float:
-            return budget_s - (self._now_ns() - asked_ns) / 1e9
-
+    async def _ask_and_evict(self, me: Waiter, others: list[Waiter], asked_ns: int, end_ns: int) -> Granted | Denied:
+        """Ask the store. If the storage can be made to refuse all who are in the way, ask again after that."""
+        need, wanted = me.need, frozenset(me.need.device.resources)
         reservations, writes = self._ledger.reservations, need.want.mode is not Mode.PR
-        outcome = await self._ask_store(wanted, need, asked_ns=asked_ns, left_s=left_s())
+        outcome = await self._ask_for_free(me, others, asked_ns, end_ns)
         if isinstance(outcome, Granted) or need.in_use or need.ties or not (writes and need.takes_over):
             return outcome
         request_clock.step(("the checks of {} before an eviction", need.device.dev))
         if denied := await foreseen(self._vetoes, outcome, wanted, need.want):
             return denied
         request_clock.step(("the eviction of the holder of {}", need.device.dev))
-        if denied := await pool_evictions.evict(reservations, self._store, outcome, wanted, left_s()):
+        if denied := await pool_evictions.evict(reservations, self._store, outcome, wanted, self._left_s(end_ns)):
             return denied
         self._learn(outcome)  # the marks of these holders are excused when their leases have gone
-        return await self._ask_store(wanted, need, asked_ns=asked_ns, left_s=left_s())
+        return await self._ask_for_free(me, others, asked_ns, end_ns)
 
-    async def _ask_store(
-        self, wanted: frozenset[ResourceId], need: Need, *, asked_ns: int, left_s: float
-    ) -> Granted | Denied:
-        if not need.vouched and (denied := self._client.may_not_ask({r.lun for r in wanted})):
+    async def _ask_for_free(self, me: Waiter, others: list[Waiter], asked_ns: int, end_ns: int) -> Granted | Denied:
+        """Ask for all, and again without those that are refused. These keep their refusal, unless it may be evicted."""
+        while True:
+            others[:] = self._waiters.still_there(others)
+            outcome = await self._ask_store([each.need for each in (me, *others)], asked_ns, end_ns)
+            if isinstance(outcome, Granted) or not (others and outcome.blocking):
+                return outcome
+            blocked = {each: in_the_way(outcome.blocking, self._claims(each.need)) for each in (me, *others)}
+            for each in others:
+                if any(held.liveness is not Liveness.PREEMPTIBLE for held in blocked[each]):
+                    each.refusal = refusal(blocked[each])
+            if blocked[me]:
+                self._learn(outcome)
+                others[:] = [each for each in others if each.refusal is None]
+                return refusal(blocked[me])
+            others[:] = [each for each in others if not blocked[each]] if any(blocked.values()) else []
+
+    async def _ask_store(self, needs: list[Need], asked_ns: int, end_ns: int) -> Granted | Denied:
+        first = needs[0]
+        if not first.vouched and (denied := self._client.may_not_ask({r.lun for r in first.device.resources})):
             return denied
+        claims = self._claims(first).union(*(self._claims(each, self._facts(each)) for each in needs[1:]))
+        request_clock.step(STORE)
+        left_s = self._left_s(end_ns)
+        return await self._turns.ask(self._store, claims, self._facts(first), asked_ns=asked_ns, left_s=left_s)
+
+    def _facts(self, need: Need) -> dict[str, str]:
+        wanted = frozenset(need.device.resources)
         named = list(dict.fromkeys((*need.pools, *self._held.pools_of(wanted))))[:MOST_POOLS]
         pools = {str(pool.resource): pool.name for pool in named}
         others = {name: fact for name, fact in need.facts.items() if not is_pool(name) and name != COPY}
@@ -304,12 +380,13 @@ class Taking:
         facts = {**pools, **self._client.facts, **copy, **others}
         if isinstance(need.want, ForTables):
             facts["kind"] = str(UseKind.DM_LOAD)
+        return facts
+
+    def _claims(self, need: Need, facts: Mapping[str, str] | None = None) -> frozenset[Claim]:
+        """``facts``: if they are not those of the set."""
         claims = self._held.claims(need.device, need.want.mode, need.want.handover)
         claims |= {Claim(pool.resource) for pool in need.pools}
-        if need.in_use or not need.takes_over:
-            claims = frozenset(replace(claim, in_use=need.in_use, takes_over=need.takes_over) for claim in claims)
-        request_clock.step(STORE)
-        return await self._turns.ask(self._store, claims, facts, asked_ns=asked_ns, left_s=left_s)
+        return frozenset(replace(x, in_use=need.in_use, takes_over=need.takes_over, facts=facts or {}) for x in claims)
 
     def _learn(self, denied: Denied) -> None:
         if denied.standing is Standing.ELSEWHERE:
@@ -356,61 +433,6 @@ class Taking:
                     lease.resource, lifecycle.Stored(lease.token), replace(lease, guarantee=Guarantee.NONE)
                 )
 
-    async def _check_map(self, need: Need) -> Denied | None:
-        """Run the caller's own check, which counts only under the lease."""
-        if need.want.check is None:
-            return None
-        request_clock.step(("the map of {}", need.device.dev))
-        return await need.want.check()
-
-    async def drop_after_handover(self, resources: Iterable[ResourceId]) -> Denied | None:
-        """Drop the cached blocks of those whose hand-over has ended, because the other node could write under it."""
-        due = {r: self._held[r] for r in resources if r in self._held and self._held[r].after_handover}
-        if due and (trouble := await self._freshness.after_handover(due)):
-            return Denied(Standing.UNKNOWN, trouble, remedy="try again")
-        for held in due.values():
-            held.after_handover = False
-        return None
-
-    async def _freshen(self, disks: list[Lease], need: Need) -> Denied | None:
-        """Drop cached blocks, and then look at the marks. The last writer may have been another node.
-
-        A use that has begun passes no check, so it must be seen again instead.
-        """
-        tokens = {lease.resource: lease.token for lease in disks}
-        granted = set(tokens)
-        want = need.want
-        in_use = need.in_use or want.handover is not None
-        self._vetoes.granted([r for r in granted if self._others.meet(r)], self._others.on)
-        for resource in (r for r in granted if r.path[-1:] == (CHANGE,)):
-            make_usable(self._ledger, resource, NoBlocks())
-        stale = {r for r in granted if self._held[r].stale}
-        luns = {r.lun for r in stale}
-        # what is in use here already has marks of our own, and a refusal would prevent nothing
-        look = self._vetoes.look(stale if not in_use and not want.raw else ())
-        marks = list[object]()
-        request_clock.step(("the marks of {}", need.device.dev))
-        for number, lun in enumerate(luns, 1):  # the marks are looked at when nothing is cached any more
-            more = look.questions if number == len(luns) else ()
-            trouble, marks = await self._freshness.renew(lun, granted, Unbroken(self._held), more)
-            if trouble:
-                then = f"run {trouble.update}" if isinstance(trouble, Misplaced) else "try again"
-                return Denied(Standing.UNKNOWN, str(trouble), remedy=f"end what has the device open, then {then}")
-        shared, joined = want.mode is Mode.CW, all(map(self._ledger.reservations.writes, luns))
-        looks = stale and not in_use and not want.raw
-        against = partial(self._vetoes.against, shared=shared, joined=joined, asker=want.asker, beside_own=True)
-        denied = await against(stale, look, marks) if looks else None
-        denied = await self._vetoes.cleans.confirm([self._held[r].lease for r in stale if r in self._held]) or denied
-        if denied:
-            return denied
-        if need.in_use:
-            seen = await self._scans.writer_now(need.device.dev) if stale and self._scans else InUse(None)
-            for resource in stale:
-                make_usable(self._ledger, resource, replace(seen, has_turn=True))
-            return None
-        usable = [make_usable(self._ledger, resource, Checked(tokens[resource])) for resource in stale]
-        return None if all(usable) else _CHANGED
-
     def _lost_pool(self, pools: set[ResourceId]) -> Denied | None:
         if all(pool in Unbroken(self._held) for pool in pools):
             return None
@@ -438,3 +460,7 @@ class Taking:
         """A permit lasts while its request is judged, and for ``PERMIT_NS`` after that."""
         if request in permits:
             permits[request] = self._now_ns() + PERMIT_NS
+
+
+def _pools(outcome: Granted) -> set[ResourceId]:
+    return {lease.resource for lease in outcome.leases if is_pool(lease.resource.lun)}

@@ -27,6 +27,7 @@ from enforcer.model.workload import Workload
 from enforcer.policy.engine import Decision
 from enforcer.policy.rules import RuleMode
 from enforcer.storage.dmtable import DmTable
+from enforcer.workflow.disks.grant_reads import GrantReads
 from enforcer.workflow.disks.reloads import Reload
 from enforcer.workflow.leasing.sharing import Want
 from enforcer.workflow.requests import callers
@@ -38,7 +39,7 @@ _TOLD = sum(abi.AskFlag) - abi.AskFlag.DENIED
 # A reader's permit is none for a writer, and one under a lease is none when that has gone.
 _OF_THE_CALL = abi.AskFlag.READ_ONLY | abi.AskFlag.EXCLUSIVE | abi.AskFlag.LEASED
 Objection = Callable[[], Awaitable[Denied | None]]
-MapCheck = Callable[[tuple[Device, ...]], Awaitable[Denied | None]]
+MapCheck = Callable[[tuple[Device, ...], GrantReads], Awaitable[Denied | None]]
 
 
 @dataclass(slots=True, unsafe_hash=True)  # not frozen: a frozen one is slower to make, and callers wait

@@ -15,6 +15,7 @@ from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.model.lease import Denied, Standing
 from enforcer.model.resource import Device
 from enforcer.storage.lvm.commands import is_command
+from enforcer.workflow.disks.grant_reads import GrantReads
 from enforcer.workflow.requests.request import Request
 from enforcer.workflow.volumes.idle_maps import IdleMaps
 from enforcer.workflow.volumes.old_maps import MARK, OldMaps
@@ -55,12 +56,12 @@ class VolumeReloads:
         return verdict
 
     async def _check(
-        self, reloads: int, objections: list[Denied], devices: tuple[Device, ...], *, exact: bool
+        self, reloads: int, objections: list[Denied], devices: tuple[Device, ...], reads: GrantReads, *, exact: bool
     ) -> Denied | None:
         """Object to maps that are old, or not what the request has found. ``exact``: also to those that are behind."""
         denied: Denied | None = _RELOADED
         if not await self._idle_maps.reloaded_since(reloads, [device.dev for device in devices]):
-            denied = await self._old_maps.against_use(devices, self._idle_maps.among(devices) if exact else ())
+            denied = await self._old_maps.against_use(devices, reads, self._idle_maps.among(devices) if exact else ())
         if denied:
             objections.append(denied)
         return denied

@@ -19,11 +19,13 @@ from enforcer.storage import guest_helpers, guests
 from enforcer.storage.guest_helpers import Served
 from enforcer.storage.incoming import Channel
 from enforcer.storage.lvm.commands import is_command
+from enforcer.workflow.disks.grant_reads import GrantReads
 from enforcer.workflow.disks.use_counts import running
 from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.leasing.sharing import Check
 from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.helper_volumes import HelperVolumes
-from enforcer.workflow.requests.request import GO_ON, Objection, Request
+from enforcer.workflow.requests.request import GO_ON, Request
 from enforcer.workflow.requests.volume_words import all_live, of_restore
 from enforcer.workflow.volumes.guest_wishes import OwnWishes
 from enforcer.workflow.volumes.handovers import RESERVED, UNRESERVE
@@ -71,7 +73,7 @@ def _by_sectors(device: Device, refusal: Verdict) -> bool:
 
 
 def _unless_old(
-    goes_soon: Callable[[Verdict], Awaitable[bool]], device: Device, check: Objection
+    goes_soon: Callable[[Verdict], Awaitable[bool]], device: Device, check: Check
 ) -> Callable[[Verdict], Awaitable[bool]]:
     """Compare the map once before its caller waits for another volume, so that time is left for a reload."""
     compared = False
@@ -80,7 +82,7 @@ def _unless_old(
         nonlocal compared
         if not compared and _by_sectors(device, refusal):
             compared = True
-            if denied := await check():
+            if denied := await check(GrantReads()):
                 raise _OldMap(denied)
         return await goes_soon(refusal)
 
@@ -125,7 +127,7 @@ class VolumeUses:
             parts.double_writes.begin(device.resources)
         if opens and (verdict.blocking or verdict.source is Source.VETO) and request.caller.exe.endswith(LIBVIRT):
             return replace(verdict, errno=errno.EROFS)
-        old = await check() if _by_sectors(device, verdict) else None
+        old = await check(GrantReads()) if _by_sectors(device, verdict) else None
         return vetoed(request, old) if old else await self._for_guest(request, device, verdict)
 
     def _is_admitted(self, request: Request, device: Device) -> bool:

@@ -22,7 +22,7 @@ from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.lvm import label, metadata
 from enforcer.storage.lvm.metadata import BadMetadata, Group
 from enforcer.storage.paths import readable
-from enforcer.storage.vetoes.marks import Damaged, Read
+from enforcer.storage.vetoes.marks import Damaged, Read, behind
 from enforcer.workflow.disks.catalogue import KnownDevices
 
 METADATA = Patience(6.0, at_once=2, step="the LVM metadata on {}")
@@ -78,12 +78,17 @@ class Groups:
         self._doubled: dict[frozenset[str], int] = {}  # the same for those that were found twice
         self._places: dict[str, set[ResourceId]] = {}  # by UUID, also of disks that are gone
 
-    async def on(self, asked: Collection[DevNum], *, label_is_enough: bool = False) -> Seen:
-        """The group of these disks. ``label_is_enough``: for one with damaged metadata, the other disks tell it."""
+    async def on(
+        self, asked: Collection[DevNum], starts: Mapping[DevNum, bytes] | None = None, *, label_is_enough: bool = False
+    ) -> Seen:
+        """The group of these disks. ``label_is_enough``: for one with damaged metadata, the other disks tell it.
+
+        ``starts``: the first bytes of the disks that were just read.
+        """
         read = dict[DevNum, _Disk]()
         for dev in asked:
             try:
-                read[dev] = await until_ready(partial(self._read, dev))
+                read[dev] = await until_ready(partial(self._read, dev, (starts or {}).get(dev, b"")))
             except _BadAreas as bad:
                 if not label_is_enough:
                     raise
@@ -219,9 +224,9 @@ class Groups:
         known = self._devices.known.get(dev)
         return known is not None and self.are_copies(known.device.resources)
 
-    async def _read(self, dev: DevNum) -> _Disk:
+    async def _read(self, dev: DevNum, start: bytes = b"") -> _Disk:
         try:
-            found = await self._disks.ask(METADATA, dev, partial(self._read_now, dev, self._last.get(dev)))
+            found = await self._disks.ask(METADATA, dev, partial(self._read_now, dev, self._last.get(dev), start))
         except TimeoutError:
             self._last.pop(dev, None)
             raise TimeoutError(f"{dev} did not answer in time") from None
@@ -230,10 +235,10 @@ class Groups:
             self._places.setdefault(found.uuid, set()).update(known.device.resources)
         return found
 
-    def _read_now(self, dev: DevNum, before: _Disk | None) -> _Disk:
+    def _read_now(self, dev: DevNum, before: _Disk | None, start: bytes) -> _Disk:
         with readable(self._disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
             with contextlib.suppress(BadMetadata):  # another node may just be writing
-                return _disk(disk.read, before)
+                return _disk(behind(start, disk.read), before)
             return _disk(disk.read, before)
 
 

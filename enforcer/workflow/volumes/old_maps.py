@@ -12,6 +12,7 @@ import contextlib
 import logging
 import operator
 from collections.abc import Callable, Container, Hashable, Iterable, Mapping
+from functools import partial
 from shlex import quote
 from typing import NamedTuple
 
@@ -26,6 +27,7 @@ from enforcer.storage.lvm.maps import VolumeMaps, on_disks
 from enforcer.storage.lvm.metadata import Volume
 from enforcer.storage.stack import read_layer
 from enforcer.workflow.disks.catalogue import KnownDevices
+from enforcer.workflow.disks.grant_reads import GrantReads
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.portions import in_portions
@@ -78,7 +80,9 @@ class OldMaps:
         self.names = frozenset[str]()
         self.on_look: Callable[[Mapping[DevNum, Behind]], None] = lambda _: None
 
-    async def against_use(self, devices: Iterable[Device], exact: Container[DevNum] = ()) -> Denied | None:
+    async def against_use(
+        self, devices: Iterable[Device], reads: GrantReads | None = None, exact: Container[DevNum] = ()
+    ) -> Denied | None:
         """Why one of these devices, or a volume below them, must not be written to.
 
         The maps in ``exact`` must not even be behind their group, as that of a volume is which has grown.
@@ -93,29 +97,34 @@ class OldMaps:
             except (OSError, EnforcerError) as error:
                 return Denied(Standing.UNKNOWN, f"the table of {dev} cannot be read: {error}", remedy="try again")
             self._tables[dev] = found, table  # only for the regular look: each use reads the table anew
-            if table is not None and (denied := await self.against_table(table, exact=dev in exact)):
+            if table is not None and (denied := await self.against_table(table, reads=reads, exact=dev in exact)):
                 return denied
         return None
 
     async def against_table(
-        self, table: VolumeTable, command: Hashable = None, *, exact: bool = False
+        self, table: VolumeTable, command: Hashable = None, *, reads: GrantReads | None = None, exact: bool = False
     ) -> Denied | None:
         """Why the table is not what the group says.
 
         ``command`` names who activates the volume. That takes no lease, and the first use compares anew. So the group
-        as it was read for the same command is enough to permit it. A refusal always goes by the disks.
+        as it was read for the same command is enough to permit it, and so is a read after the same grant for a use.
+        A refusal always goes by the disks.
         """
         read_for, read_ns, seen = self._last
         if command is not None and command == read_for and boot_ns() - read_ns < COMMAND_NS and fits(table, seen):
             return None
         try:
+            if reads is not None:
+                seen = await reads.once(table.disks, partial(self._groups.on, table.disks, reads.starts))
+                if _is_current(table, seen, exact=exact):
+                    return None
             seen = await self._groups.on(table.disks)
             self._last = command, boot_ns(), seen
         except (OSError, EnforcerError) as error:
             why = f"the map of {table.name} cannot be compared with its group: {error}"
             remedy = "vgck; see the kernel's log for its disks"
             return Denied(Standing.UNKNOWN, why, remedy=remedy, veto=MARK, unread=True)
-        if fits(table, seen) and not (exact and is_behind(table, seen)):
+        if _is_current(table, seen, exact=exact):
             return None
         group = seen.states[0] if seen.states and seen.states[0].uuid == table.uuid.vg else None
         volume = group.by_uuid.get(table.uuid.lv) if group else None
@@ -223,3 +232,7 @@ class OldMaps:
         if not on_disks(targets, disks) and not tables.fails_all(targets):
             return None  # it is just leaving its disks
         return VolumeTable.of(layer.dm_name, uuid, targets, disks)
+
+
+def _is_current(table: VolumeTable, seen: Seen, *, exact: bool) -> bool:
+    return fits(table, seen) and not (exact and is_behind(table, seen))

@@ -73,7 +73,7 @@ async def a_record_reaches_the_next_holder_and_no_later_one(c: Cluster, _place: 
     one, two = await pair(c)
 
     async def after(between: str) -> tuple[CleanRelease, ...]:
-        await one.store.release_clean(RECORD, (await one.must_take("a/p1")).token)
+        await one.store.release_all([RECORD.under((await one.must_take("a/p1")).token)])
         if between == "cleared":
             assert await two.store.clear_clean([RECORD.resource])
         else:
@@ -88,13 +88,13 @@ async def a_record_reaches_the_next_holder_and_no_later_one(c: Cluster, _place: 
     assert not await two.store.clear_clean([RECORD.resource])
 
     readers = [await node.must_take("a/p1", mode=Mode.PR) for node in (one, two)]
-    await one.store.release_clean(RECORD, readers[0].token)
+    await one.store.release_all([RECORD.under(readers[0].token)])
     await two.give(readers[1].token, "a/p1")
     granted = await two.must_take("a/p1")
     assert granted.clean_before == (RECORD,), "a reader gives the record back beside another reader"
 
     with pytest.raises(LeaseLost):
-        await one.store.release_clean(RECORD, readers[0].token)
+        await one.store.release_all([RECORD.under(readers[0].token)])
     await two.give(granted.token, "a/p1")
     assert (await one.must_take("a/p1")).clean_before == (), "only a holder leaves a record"
 

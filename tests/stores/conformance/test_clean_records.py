@@ -23,7 +23,7 @@ def record(name):
 
 
 async def mount_and_umount(node, name):
-    await node.store.release_clean(record(name), (await node.must_take(name)).token)
+    await node.store.release_all([record(name).under((await node.must_take(name)).token)])
 
 
 async def has_record(node, name):
@@ -58,7 +58,7 @@ def test_a_slow_grant_gets_and_ends_the_record_of_its_own_moment(etcd_cluster, m
             before_next_write(one, raw_write)
         elif meanwhile == "its own late release":
             token = (await one.must_take("a")).token
-            before_next_write(one, await kept_back(one, one.store.release_clean(record("a"), token)))
+            before_next_write(one, await kept_back(one, one.store.release_all([record("a").under(token)])))
         else:
             before_next_write(one, lambda: mount_and_umount(two, name))
         granted = await one.must_take("a", *(f"other-{number}" for number in range(more)))
@@ -88,12 +88,12 @@ def test_a_release_leaves_a_record_only_if_no_other_lease_of_its_node_reaches_th
         for lun, (late, (goes, stays)) in enumerate(itertools.product((False, True), pairs)):
             name = f"{lun}{goes}"
             token = (await one.must_take(name)).token
-            deliver = await kept_back(one, one.store.release_clean(record(name), token)) if late else None
+            deliver = await kept_back(one, one.store.release_all([record(name).under(token)])) if late else None
             await one.must_take(f"{lun}{stays}")
             if deliver:
                 await deliver()
             with contextlib.suppress(LeaseLost):
-                await one.store.release_clean(record(name), token)
+                await one.store.release_all([record(name).under(token)])
             assert len(await one.store.leases(str(lun))) == 1
             if await has_record(one, name):
                 recorded.append((goes, stays))

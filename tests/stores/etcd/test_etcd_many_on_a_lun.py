@@ -78,7 +78,7 @@ async def must_take(node: Node, claim: Claim) -> Lease:
 async def give(node: Node, lease: Lease, *, clean: bool = False) -> None:
     if clean:
         record = CleanRelease(lease.resource, node.holder.node, "", str(lease.token), lease.extents)
-        await node.store.release_clean(record, lease.token)
+        await node.store.release_all([record.under(lease.token)])
     else:
         await node.store.release(frozenset({lease.resource}), lease.token)
 

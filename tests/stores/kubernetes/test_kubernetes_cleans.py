@@ -23,7 +23,7 @@ RECORD = CleanRelease(ResourceId("a"), "node-1", "then", "ext4 1 2 3")
 
 async def unmounted(node, lun="a"):
     record = replace(RECORD, resource=ResourceId(lun))
-    await node.store.release_clean(record, (await node.must_take(lun)).token)
+    await node.store.release_all([record.under((await node.must_take(lun)).token)])
 
 
 @pytest.mark.parametrize("end", ["taint", "reboot", "retire", "deletion by force"])
@@ -64,7 +64,7 @@ def test_a_record_from_before_a_rebuild_is_void_and_a_later_one_counts(kubernete
         await node.store.rebuilder().report(gather)
         await node.store.rebuilder().rebuild(force=False)
         assert (await node.must_take("a")).clean_before == ()
-        await node.store.release_clean(later := replace(RECORD, resource=ResourceId("b")), held.token)
+        await node.store.release_all([(later := replace(RECORD, resource=ResourceId("b"))).under(held.token)])
         assert (await node.must_take("b")).clean_before == (later,)
 
     play(kubernetes, scenario)
@@ -97,7 +97,7 @@ def test_the_event_of_the_veto_has_a_command_that_ends_it_without_the_disk(kuber
         await unmounted(node, lun)
         trying = await node.must_take(lun)
         c.plane.kubectl(*shlex.split(said.partition("kubectl ")[2]))
-        await node.store.release_clean(*trying.clean_before, trying.token)
+        await node.store.release_all([each.under(trying.token) for each in trying.clean_before])
         assert (await node.must_take(lun)).clean_before == ()
 
     play(kubernetes, scenario)

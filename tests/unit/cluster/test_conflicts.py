@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from enforcer.cluster.claims import Absences, Witness, join, judge, refusal, under_token
+from enforcer.model.clean_release import Release
 from enforcer.model.deadlines import Deadlines
 from enforcer.model.lease import Claim, Guarantee, HeldLease, Holder, Lease, Liveness, Standing
 from enforcer.model.resource import Mode, ResourceId
@@ -108,8 +109,8 @@ def test_what_was_held_under_cw_is_fresh_under_ex() -> None:
 def test_a_release_names_its_token() -> None:
     part = ResourceId("a", ("p1",))
     ours = {r: Lease(r, Mode.EX, Holder("n", "b", "s"), 7, "") for r in (ResourceId("a"), part)}
-    assert under_token(ours, [part, ResourceId("b")], 7) == [part]
-    assert under_token(ours, [part], 6) == [], "an older grant is over, and says nothing of the one that followed"
+    assert under_token(ours, [Release(part, 7), Release(ResourceId("b"), 7)]) == [Release(part, 7)]
+    assert under_token(ours, [Release(part, 6)]) == [], "an older grant says nothing of the one that followed"
 
 
 def test_who_was_not_looked_for_as_long_as_a_session_lasts_may_have_been_back() -> None:

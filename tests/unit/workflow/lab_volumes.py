@@ -79,7 +79,7 @@ class Shared:
     def leased(self, name: str) -> Extents:
         return self.node.store.records[resource(name), ME.node].extents
 
-    async def _seen(self, _asked: object) -> Seen:
+    async def _seen(self, _asked: object, _starts: object = None) -> Seen:
         volumes = {
             name: Volume(name, name * 32, True, "striped", (Segment(0, length, 0, (("pv", first),)),), frozenset())
             for name, (first, length) in self.written.items()

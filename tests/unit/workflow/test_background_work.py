@@ -24,7 +24,7 @@ def vg(court, monkeypatch):
     """As with real disks, a group that has not changed is the same object."""
     shared, states = Shared(court, monkeypatch), {}
 
-    async def on(_groups, asked):
+    async def on(_groups, asked, _starts=None):
         return states.setdefault(tuple(shared.written.items()), await shared._seen(asked))
 
     monkeypatch.setattr(Groups, "on", on)
@@ -127,10 +127,10 @@ def test_a_look_on_request_does_not_disturb_the_look_of_a_round(vg, monkeypatch)
         vg.activate(X, 100, 10)
         reading, go_on, seen = asyncio.Event(), asyncio.Event(), Groups.on
 
-        async def slow(groups, asked):
+        async def slow(groups, asked, starts=None):
             reading.set()
             await go_on.wait()
-            return await seen(groups, asked)
+            return await seen(groups, asked, starts)
 
         monkeypatch.setattr(Groups, "on", slow)
         first = asyncio.create_task(vg.volumes.old_maps.look())

@@ -12,7 +12,7 @@ import pytest
 from lab_court import Court, entry, mount, refuses
 from lab_node import A1, A2, DISK, ME, MOMENTS, OTHER, PART, SAN, SECOND, B, run, turn
 
-from enforcer.cluster.etcd.records import trim_facts
+from enforcer.cluster.claims import trim_facts
 from enforcer.kernel.abi import EventKind
 from enforcer.model import clock
 from enforcer.model.intent import Effect

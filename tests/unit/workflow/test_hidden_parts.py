@@ -42,7 +42,7 @@ def loads_first_part(court, monkeypatch, stack, *, whole=False):
     by_uuid = {volume.uuid: volume for volume in volumes.values()}
     group = Group("vg", GROUP, 1, frozenset({"pv-x", "pv-y"}), volumes, by_uuid, frozenset())
 
-    async def seen(_groups, _asked):
+    async def seen(_groups, _asked, _starts=None):
         return Seen((group,), {SECOND: "pv-x", PART: "pv-y"})
 
     monkeypatch.setattr(Groups, "on", seen)

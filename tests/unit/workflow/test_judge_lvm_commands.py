@@ -60,7 +60,7 @@ class Lvm:
         self.intent, verdict = run(self.court.judging(entry(flags=flags)))
         return verdict
 
-    def _read(self, dev, _before):
+    def _read(self, dev, _before, _start):
         if dev not in self.readable:
             raise OSError(5, "gone")
         if self.damaged:
@@ -291,8 +291,8 @@ def test_the_other_disks_tell_the_group_of_a_damaged_one(lvm, monkeypatch, line,
     def slots(*_area):
         raise BadMetadata("damaged")
 
-    def read(_groups, dev, before):
-        return groups._disk(lambda *_: b"", None) if dev == SECOND else lvm._read(dev, before)
+    def read(_groups, dev, before, start):
+        return groups._disk(lambda *_: b"", None) if dev == SECOND else lvm._read(dev, before, start)
 
     head = SimpleNamespace(HEAD_BYTES=0, Slot=int, volume_uuid=lambda _: "near", areas=lambda _: [()], slots=slots)
     monkeypatch.setattr(groups, "label", head)

@@ -155,7 +155,7 @@ def test_caches_table_and_marks_cost_one_visit_to_the_disk(node: Node) -> None:
 
     run(scenario())
     assert visits.count == 1
-    assert [what for what, dev in node.disks.done if dev == SECOND] == [Does.DROP, Does.TABLE, Does.MARKS]
+    assert [what for what, dev in node.disks.done if dev == SECOND] == [Does.DROP, Does.MARKS, Does.TABLE]
 
 
 @pytest.mark.parametrize(("on_disk", "granted"), [((2048, 64), True), ((4096, 64), False)])

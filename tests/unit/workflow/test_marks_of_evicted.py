@@ -55,7 +55,7 @@ async def test_only_a_mark_that_the_eviction_would_not_excuse_prevents_it(node, 
 
 @story
 async def test_an_outdated_map_prevents_it_too(node):
-    async def check():
+    async def check(_reads):
         return Denied(Standing.UNKNOWN, "its map is old", remedy="lvchange --refresh")
 
     assert (await before_eviction(node, Want(check=check))).remedy == "lvchange --refresh"
@@ -66,7 +66,7 @@ async def test_a_disk_that_cannot_be_read_prevents_nothing_and_a_live_holder_cos
     assert await before_eviction(node, liveness=Liveness.LIVE) is None and node.looked() == []
     node.disks.fail(Does.MARKS, SECOND)
 
-    async def check():
+    async def check(_reads):
         return Denied(Standing.UNKNOWN, "its group cannot be read", unread=True)
 
     assert await before_eviction(node, Want(check=check)) is None

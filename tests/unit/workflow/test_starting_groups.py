@@ -32,7 +32,7 @@ class Start(Shared):
         super().__init__(court, monkeypatch)
         self.written["x"] = 100, 8
         self.store, self.caller, self.alive = self.node.store, Caller("vg", "start", pid=AGENT), {AGENT}
-        monkeypatch.setattr(groups.Groups, "on", lambda _, asked, **__: self._seen(asked))
+        monkeypatch.setattr(groups.Groups, "on", lambda _, asked, *__, **___: self._seen(asked))
         monkeypatch.setattr(consent, "caller", lambda _tid: self.caller)
         monkeypatch.setattr(callers, "runs", lambda _tid, program: program.endswith("/lvm"))
         monkeypatch.setattr(guests, "command_line", lambda _pid: ["vgchange", "-y", "--systemid", "node-1", "vg"])
