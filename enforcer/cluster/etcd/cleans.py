@@ -28,7 +28,7 @@ from enforcer.model.clean_release import CleanRelease
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Claim
 
-MOST_DELETES = 8  # on one LUN; for more, one operation deletes all of its records
+MOST_DELETES = 8  # on one LUN, beside the claimed ones; for more, one operation deletes all of its records
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,10 +63,11 @@ def are_valid(turn: Iterable[KeyValue]) -> bool:
 def taken(layout: Layout, found: Iterable[OnLun], claims: Collection[Claim]) -> tuple[list[CleanRelease], list[Json]]:
     """The records of the claimed resources, and the operations that delete all that the grant touches."""
     ours, ops = list[CleanRelease](), list[Json]()
+    claimed = {claim.resource for claim in claims}
     for each in found:
         touched = [x for x in each.records if any(x.is_touched_by(c.resource, c.extents) for c in claims)]
-        ours += [x for x in touched if each.valid and any(x.resource == claim.resource for claim in claims)]
-        if not each.valid or len(touched) > MOST_DELETES:
+        ours += [x for x in touched if each.valid and x.resource in claimed]
+        if not each.valid or sum(x.resource not in claimed for x in touched) > MOST_DELETES:
             ops.append(delete_prefix(layout.cleans_of(each.lun)))
         else:
             ops += [delete(layout.clean(x.resource)) for x in touched]

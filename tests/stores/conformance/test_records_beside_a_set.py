@@ -1,0 +1,32 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A grant of many volumes leaves the records of their neighbours, which guard the next grant of a failover."""
+
+from __future__ import annotations
+
+import pytest
+from lab_asking import play
+
+from enforcer.model.clean_release import CleanRelease
+from enforcer.model.lease import Claim
+from enforcer.model.resource import ResourceId
+from enforcer.workflow.leasing.joint_grants import MOST_LEASES
+
+CLAIMS = [Claim(ResourceId("a", (f"lv-{n}",)), extents=((100 * n, 100),)) for n in range(MOST_LEASES + 3)]
+
+
+def record(claim: Claim) -> CleanRelease:
+    return CleanRelease(claim.resource, "node-1", "2026-01-01T00:00:00Z", "clean", claim.extents)
+
+
+@pytest.mark.parametrize("cluster", ["etcd", "sanlock", "kubernetes"], indirect=True)
+def test_each_grant_of_a_burst_gets_the_records_of_its_volumes(cluster):
+    async def scenario(c):
+        one, two = await c.boot("node-1"), await c.boot("node-2")
+        token = (await one.store.acquire(frozenset(CLAIMS), {}, budget_s=60)).token
+        await one.store.release_all([record(claim).under(token) for claim in CLAIMS])
+        for some in CLAIMS[:MOST_LEASES], CLAIMS[MOST_LEASES:]:
+            granted = await two.store.acquire(frozenset(some), {}, budget_s=60)
+            assert set(granted.clean_before) == set(map(record, some))
+        assert not await two.store.clear_clean([claim.resource for claim in CLAIMS])
+
+    play(cluster, scenario)
