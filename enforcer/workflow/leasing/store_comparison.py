@@ -65,7 +65,7 @@ class StoreComparison:
         async for lun, before in self._others.replace(theirs, self._held):
             there = self._others.on(lun)
             self._vetoes.heard(lun, before, there)
-            if _tokens(before) - _tokens(there):
+            if _grants(before) - _grants(there):
                 self._freshness.outdated({lun})
             if len(self._others.changed) >= PORTION:
                 self._ledger.publish()
@@ -99,5 +99,6 @@ class StoreComparison:
             self._ledger.publish()
 
 
-def _tokens(held: OnLun) -> set[int]:
-    return {each.lease.token for each in held.values()}
+def _grants(held: OnLun) -> set[tuple[ResourceId, int]]:
+    """Name each lease. The volumes of a joint grant have one token, and end one by one."""
+    return {(resource, each.lease.token) for resource, each in held.items()}
