@@ -120,6 +120,10 @@ class Turns:
         """Tell whether somebody waits for the turn on this volume, or else on this LUN."""
         return any(self._waiting[name] for name in (_volumes([resource]) if is_volume(resource) else [resource.lun]))
 
+    def taken(self, lun: str) -> bool:
+        """Tell whether somebody has the turn on this LUN."""
+        return lun in self._locks
+
     async def ask(
         self,
         store: LeaseStore,

@@ -356,7 +356,13 @@ class Releases:
             return
         place.left_s = math.inf
         late = Kept(Cause.STORE, f"{_NOT_TAKEN_BACK}: no answer")
-        await patiently(lengthened(call, _STORE_S), _STORE_LATE_S, partial(self._waits_on, held, late))
+        resource = held.lease.resource
+
+        def waits_on() -> bool:
+            """A volume goes without its LUN's turn. Whoever has that turn may wait behind this call, in the store."""
+            return self._waits_on(held, late) and not (is_volume(resource) and self._ledger.turns.taken(resource.lun))
+
+        await patiently(lengthened(call, _STORE_S), _STORE_LATE_S, waits_on)
 
     def _only_in_flight(self, resource: ResourceId, held: Held) -> bool:
         """True every few seconds at most: nothing is open, but an open seems to be under way that never ends."""

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from lab_node import OTHER, SECOND, B, Node, disk, run
 from lab_volumes import X, Y, resource, volume
+from lab_waiting import pass_s, until
 
 from enforcer.model.resource import Device
 
@@ -28,5 +29,34 @@ def test_cached_blocks_go_when_another_node_releases_one_volume_of_a_joint_grant
         await node.leases.refresh()
         await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
         assert SECOND in dict(node.dropped)
+
+    run(scenario())
+
+
+def test_a_lost_release_makes_way_for_the_grant_of_a_neighbour(node: Node) -> None:
+    turn = asyncio.Lock()
+
+    async def one_at_a_time(call: str) -> None:
+        """As the stores on Kubernetes and on sanlock work."""
+        async with turn:
+            if call == "release":
+                await asyncio.Event().wait()
+
+    async def scenario() -> None:
+        x, y = volumes(node)
+        await node.hold(x)
+        node.store.during = one_at_a_time
+        pass_s(0)
+        giving_back = asyncio.create_task(node.leases.run())
+        await until(turn.locked)
+        asking = asyncio.create_task(node.take(y))
+        await until(lambda: node.store.calls.count("acquire") == 2)
+        for _ in range(5):
+            pass_s(1)
+            await asyncio.sleep(0.002)
+        made_way = resource("y") in node.store.ours()
+        giving_back.cancel()
+        asking.cancel()
+        assert made_way
 
     run(scenario())
