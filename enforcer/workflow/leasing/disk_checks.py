@@ -47,6 +47,11 @@ class DisksSeen:
     read_s: Mapping[DevNum, float] = field(default_factory=dict)  # as in ``Look``
     reads: GrantReads = field(default_factory=GrantReads)
 
+    @property
+    def has_failed(self) -> bool:
+        """Such a look serves nobody else, because the next one may succeed."""
+        return bool(self.trouble) or any(isinstance(answer, Exception) for answer in self.marks.values())
+
 
 class _Confirmation(NamedTuple):
     """A LUN had its name, and no reservation that shuts this node out."""

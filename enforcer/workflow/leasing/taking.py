@@ -157,9 +157,9 @@ class Taking:
         if denied and is_joint and not denied.blocking and self._left_s(end_ns) > LAST_TRY_S:
             denied = await self._serve(me, others := [], asked_ns, end_ns)  # another one may have been the cause
         if denied is None and is_first and me.grant is not None:
-            below = await self._disks.look_below(me.grant.leases, need, paths_ns)
-            for each in (me, *others):
-                each.below = below
+            me.below = await self._disks.look_below(me.grant.leases, need, paths_ns)
+            for each in () if me.below.has_failed else others:
+                each.below = me.below
         return denied
 
     async def _may_share(self, other: Waiter, end_ns: int) -> bool:

@@ -4,13 +4,16 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from dataclasses import replace
 
 from lab_node import OTHER, SECOND, B, Node, disk, run
 from lab_volumes import X, Y, resource, volume
-from lab_waiting import pass_s, until
+from lab_waiting import LONG_S, pass_s, until
 
+from enforcer.model.lease import Granted
 from enforcer.model.resource import Device
+from tools.rig.disks import Does
 
 
 def volumes(node: Node) -> list[Device]:
@@ -58,5 +61,23 @@ def test_a_lost_release_makes_way_for_the_grant_of_a_neighbour(node: Node) -> No
         giving_back.cancel()
         asking.cancel()
         assert made_way
+
+    run(scenario())
+
+
+def test_one_failed_read_of_the_disk_refuses_only_one_use_of_a_joint_grant(node: Node) -> None:
+    def fails_once() -> None:
+        if node.disks.times(Does.MARKS, SECOND) == 1:
+            raise OSError(errno.EIO, "Input/output error")
+
+    async def scenario() -> None:
+        both = volumes(node)
+        node.disks.first[Does.MARKS, SECOND] = fails_once
+        async with node.leases._turns.of([B]):
+            asking = [asyncio.create_task(node.leases.acquire(x, x.dev.minor, {}, budget_s=LONG_S)) for x in both]
+            await asyncio.sleep(0)
+        outcomes = await asyncio.gather(*asking)
+        assert node.store.calls.count("acquire") == 1
+        assert [isinstance(each, Granted) for each in outcomes] == [False, True]
 
     run(scenario())
