@@ -12,6 +12,7 @@ from enforcer.model.clean_release import CleanRelease, Release
 from enforcer.model.errors import LeaseLost
 from enforcer.model.lease import Claim, Denied, Granted, Standing
 from enforcer.model.resource import ResourceId
+from enforcer.workflow.leasing.joint_grants import MOST_LEASES
 
 shared = pytest.mark.parametrize("cluster", ["etcd", "external", "sanlock", "kubernetes"], indirect=True)
 keeping_records = pytest.mark.parametrize("cluster", ["etcd", "sanlock", "kubernetes"], indirect=True)
@@ -144,5 +145,17 @@ def test_a_wrong_token_in_a_joint_release_keeps_only_its_own_lease(cluster):
         assert set((await take(two, 0, 2)).clean_before) == {record(0), record(2)}
         await one.store.release_all([Release(volume(1), ours[1])])
         assert (await take(two, 1)).clean_before == ()
+
+    play(cluster, scenario)
+
+
+@keeping_records
+def test_a_joint_grant_leaves_the_clean_records_of_other_volumes(cluster):
+    async def scenario(c):
+        one, two = await c.boot("node-1"), await c.boot("node-2")
+        ours = await tokens(one, *range(MOST_LEASES + 1))
+        await one.store.release_all([record(n).under(token) for n, token in ours.items()])
+        assert set((await take(two, *range(MOST_LEASES))).clean_before) == set(map(record, range(MOST_LEASES)))
+        assert (await take(two, MOST_LEASES)).clean_before == (record(MOST_LEASES),)
 
     play(cluster, scenario)
