@@ -15,8 +15,8 @@ _T = TypeVar("_T")
 class GrantReads:
     """``starts``: the first bytes of each disk, as the look for its marks has read them."""
 
-    def __init__(self, starts: Mapping[DevNum, bytes] | None = None) -> None:
-        self.starts = starts or {}
+    def __init__(self, starts: Mapping[DevNum, bytes]) -> None:
+        self.starts = starts
         self._answers: dict[Hashable, Any] = {}
         self._turn = asyncio.Lock()
 

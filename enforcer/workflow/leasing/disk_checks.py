@@ -45,7 +45,7 @@ class DisksSeen:
     trouble: str = ""  # with their caches or their partition table
     marks: Mapping[DevNum, Any] = field(default_factory=dict)  # the answers to the questions of a ``Look``
     read_s: Mapping[DevNum, float] = field(default_factory=dict)  # as in ``Look``
-    reads: GrantReads = field(default_factory=GrantReads)
+    reads: GrantReads = field(default_factory=lambda: GrantReads({}))
 
     @property
     def has_failed(self) -> bool:
@@ -100,7 +100,7 @@ class DiskChecks:
     async def against_use(self, leases: Collection[Lease], need: Need, below: DisksSeen | None) -> Denied | None:
         """Make these leases usable, or say why the use cannot begin. ``below``: from :meth:`look_below`."""
         return (
-            await self._check_map(need, below.reads if below else GrantReads())
+            await self._check_map(need, below.reads if below else GrantReads({}))
             or (None if need.in_use else await self.drop_after_handover(lease.resource for lease in leases))
             or await self._freshen(leases, need, below)
         )

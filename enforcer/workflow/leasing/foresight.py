@@ -18,7 +18,7 @@ async def foreseen(vetoes: Vetoes, denied: Denied, wanted: Collection[ResourceId
     """Refuse a use that would fail even after the holders in ``denied`` were evicted. Raises nothing."""
     if not denied.blocking or any(held.liveness is not Liveness.PREEMPTIBLE for held in denied.blocking):
         return None
-    later = await want.check(GrantReads()) if want.check else None
+    later = await want.check(GrantReads({})) if want.check else None
     if later is not None and later.unread:
         return None  # a write of a holder may be in the way, and only its eviction ends that
     if later is None and not want.raw:

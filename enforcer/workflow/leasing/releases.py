@@ -328,7 +328,7 @@ class Releases:
         if place is not None and self._ledger.reservations.concerns(resource.lun):
             place.left_s = _LEAVING_S
         try:
-            if self._ledger.reservations.wanted and not is_pool(resource.lun):
+            if not is_pool(resource.lun):
                 await self._give_up(resource, held)
             cause, what = Cause.STORE, _NOT_TAKEN_BACK
             held.release_sent = True
@@ -344,7 +344,8 @@ class Releases:
 
     async def _give_up(self, resource: ResourceId, held: Held) -> None:
         """End the reservation if this is the LUN's last lease. No grant may come between that decision and its end."""
-        async with self._ledger.turns.of_luns([resource] if is_volume(resource) else [], _WORK):
+        lacks_turn = is_volume(resource) and self._ledger.reservations.wanted
+        async with self._ledger.turns.of_luns([resource] if lacks_turn else [], _WORK):
             beside = (self._held[r] for r in self._held.on(resource.lun) if r != resource)
             others = (each.lease for each in beside if not each.release_sent)  # its next use would join anew
             await self._ledger.reservations.give_up(held.lease, others)

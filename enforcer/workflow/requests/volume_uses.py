@@ -82,7 +82,7 @@ def _unless_old(
         nonlocal compared
         if not compared and _by_sectors(device, refusal):
             compared = True
-            if denied := await check(GrantReads()):
+            if denied := await check(GrantReads({})):
                 raise _OldMap(denied)
         return await goes_soon(refusal)
 
@@ -127,7 +127,7 @@ class VolumeUses:
             parts.double_writes.begin(device.resources)
         if opens and (verdict.blocking or verdict.source is Source.VETO) and request.caller.exe.endswith(LIBVIRT):
             return replace(verdict, errno=errno.EROFS)
-        old = await check(GrantReads()) if _by_sectors(device, verdict) else None
+        old = await check(GrantReads({})) if _by_sectors(device, verdict) else None
         return vetoed(request, old) if old else await self._for_guest(request, device, verdict)
 
     def _is_admitted(self, request: Request, device: Device) -> bool:

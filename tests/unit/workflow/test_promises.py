@@ -13,7 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 from lab_node import A1, A2, BOTH, DISK, ME, PART, PART2, SECOND, A, B, Node, disk, make_node, multipath, run
-from lab_waiting import LONG_S, pass_s, until
+from lab_waiting import pass_s, until
 
 from enforcer.cluster.etcd.session import SessionFacts
 from enforcer.cluster.identity import write_session
@@ -218,15 +218,10 @@ def test_a_path_that_comes_later_is_told_too(node: Node, promises: Promises, tmp
 
 
 def test_the_revoker_hears_before_the_guard_does(node: Node, promises: Promises, tmp_path: Path) -> None:
-    async def acquire(*_: object, **__: object) -> object:
-        outcome = await take({}, budget_s=LONG_S)
+    async def acquire(claims, facts, *, budget_s: float) -> object:
+        outcome = await type(node.store).acquire(node.store, claims, facts, budget_s=budget_s)
         leases = tuple(replace(lease, guarantee=Guarantee.CUT) for lease in outcome.leases)
         return replace(outcome, leases=leases)
-
-    async def take(facts: dict[str, str], *, budget_s: float) -> object:
-        from enforcer.model.lease import Claim
-
-        return await type(node.store).acquire(node.store, frozenset({Claim(B)}), facts, budget_s=budget_s)
 
     states: list[GuardState] = []
 

@@ -59,7 +59,9 @@ def test_the_awaited_begin_first_and_the_failed_last_and_else_the_oldest_of_a_fr
             await asyncio.sleep(0)
             await asyncio.sleep(0)
             assert begun & tasks.keys() == running
-            assert queue.wanted("lun-0") == any(r.lun == "lun-0" and not last for r, last in waiting.items())
+            assert queue.wanted(ResourceId("lun-0")) == any(
+                r.lun == "lun-0" and not last for r, last in waiting.items()
+            )
 
     asyncio.run(scenario())
 
