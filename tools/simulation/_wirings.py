@@ -28,8 +28,9 @@ def give_gateway(site: Site, node: Node) -> None:
 
 
 def make_guest(node: Node) -> None:
-    """Let a hypervisor pass the disks of this boot through."""
-    node.boot.kernel.machine.write("proc/cpuinfo", "flags : hypervisor\n")
+    """Let a hypervisor pass the disks of this node through, also after a reboot."""
+    node.cpuinfo = "flags : hypervisor\n"
+    node.boot.kernel.machine.write("proc/cpuinfo", node.cpuinfo)
 
 
 def give_second_paths(site: Site, node: Node) -> None:

@@ -69,7 +69,6 @@ _GHOSTS_S = 0.5  # between two counts
 _FILES = {
     "usr/lib/systemd/system-generators/enforcer-fstab-generator": "",
     "etc/udev/udev.conf": "",
-    "proc/cpuinfo": "",
     "proc/diskstats": "",
     "proc/filesystems": "\text4\n\tbtrfs\nnodev\ttmpfs\n",
     "proc/swaps": "Filename Type Size Used Priority\n",
@@ -114,6 +113,7 @@ class Node:
         self.conditions = Conditions()
         self._off = contextlib.ExitStack()
         self.audit_only = False
+        self.cpuinfo = ""
         self.starts = Counter[str]() if starts is None else starts
         self.refusals: list[str] = []  # the reasons, as the journal has them
         self.switch = Switch(self.conditions, lambda: self.boot.host.on, self._switched_off)
@@ -172,7 +172,7 @@ class Boot:
         self.kernel.block.build(node.setup.stack, node.luns, node.name, node.setup.volumes)
         self.nameless = [self.kernel.block.add_virtio(x, node.name, slot) for slot, x in enumerate(node.nameless)]
         own = {"proc/sys/kernel/random/boot_id": self.id, "sys/class/dmi/id/product_uuid": f"abcdef-{node.name}"}
-        for path, text in (_FILES | own).items():
+        for path, text in (_FILES | own | {"proc/cpuinfo": node.cpuinfo}).items():
             self.kernel.machine.write(path, text)
         self.kernel.machine.show_mounts(())
         (self.host.root / "run").mkdir(exist_ok=True)
