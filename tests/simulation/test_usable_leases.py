@@ -158,7 +158,7 @@ def test_a_dead_mark_on_a_slow_disk_is_read_twice_and_no_more(monkeypatch):
         assert works(site, "open"), site.nodes[0].refusals
 
     quick = Vetoes._read
-    monkeypatch.setattr(Vetoes, "_read", lambda *given: (sleep(8.3), quick(*given))[1])
+    monkeypatch.setattr(Vetoes, "_read", lambda *given, **named: (sleep(8.3), quick(*given, **named))[1])
     check(story)
 
 
