@@ -150,7 +150,7 @@ class Promises:
             self._inherit()
             if others := [r for r in self._members(new) if self._of_live(r) not in SELF_FENCING and self._reaches(r)]:
                 new += others
-                common = self.offer(frozenset((*resources, *others)))
+                common = self.offer(frozenset(r for r in (*resources, *others) if not is_pool(r.lun)))
                 if common.guarantee not in SELF_FENCING:
                     raise ValueError(common.reason)
                 promised = common.guarantee if promised is Guarantee.CUT else promised

@@ -446,6 +446,16 @@ def test_a_disk_whose_grant_never_comes_is_told_until_its_use_ends(arming, used,
     run(scenario())
 
 
+@pytest.mark.usefixtures("promises", "arming")
+def test_the_lease_of_a_pool_does_not_weaken_the_promise_of_its_members_in_use(node, tmp_path) -> None:
+    pool, state = ResourceId("name:pool:md-" + "01" * 16), StoreState(adopted=True)
+    both = Promises(
+        node.devices, tmp_path, store=state, root=node.sysfs, used=(A1, B).__contains__, members=lambda _: [B]
+    )
+    assert both.arm([pool, A1], Guarantee.CUT) is Guarantee.CUT
+    assert told(tmp_path).keys() == {"sda1", "sdb"}
+
+
 def test_a_disk_in_use_promises_nothing_if_it_would_be_cut_at_once(arming, tmp_path) -> None:
     files.write_deadline(tmp_path, boot_ns(), cut_s=3.0, watchdog_s=0.0)
     assert (arming.arm([A1], Guarantee.CUT), told(tmp_path)) == (Guarantee.NONE, {})
