@@ -48,12 +48,11 @@ from enforcer.model.lease import (
     Liveness,
     Standing,
 )
+from enforcer.model.lease_facts import trim_facts
 from enforcer.model.pools import is_pool, pools_in
 from enforcer.model.resource import Mode, ResourceId
 from enforcer.model.volumes import around, is_change, is_volume
 
-MAX_FACTS = 16
-MAX_FACT = 256  # characters
 _Record = TypeVar("_Record", Lease, CleanRelease)
 
 
@@ -221,11 +220,6 @@ class Ruling:
             if lease.mode is Mode.CW and mode is not Mode.CW:
                 return True
         return False
-
-
-def trim_facts(facts: Mapping[str, str]) -> dict[str, str]:
-    """Facts come from other people's processes: a bounded number of bounded strings."""
-    return {name[:MAX_FACT]: fact[:MAX_FACT] for name, fact in list(facts.items())[:MAX_FACTS]}
 
 
 def join(one: Mode, other: Mode) -> Mode:

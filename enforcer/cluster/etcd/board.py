@@ -14,13 +14,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from enforcer.cluster.board import DoubleUse
-from enforcer.cluster.claims import MAX_FACT
 from enforcer.cluster.etcd.api import Etcd, KeyValue, delete, put
 from enforcer.cluster.etcd.client import EtcdCaller
 from enforcer.cluster.etcd.record_copy import RecordCopy, Records
 from enforcer.cluster.etcd.records import VERSION, Layout, read_fence, read_holder
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Holder
+from enforcer.model.lease_facts import MAX_FACT
 from enforcer.model.resource import ResourceId
 
 CALL_S = 3.0

@@ -44,10 +44,10 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 from enforcer.cluster import terms
-from enforcer.cluster.claims import MAX_FACT, trim_facts
 from enforcer.cluster.etcd.api import KeyValue
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Guarantee, Holder, Lease
+from enforcer.model.lease_facts import MAX_FACT, trim_facts
 from enforcer.model.resource import Mode, ResourceId
 
 VERSION = 1

@@ -22,13 +22,14 @@ import random
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
-from enforcer.cluster.claims import Ruling, check_released, near, refusal, trim_facts, without
+from enforcer.cluster.claims import Ruling, check_released, near, refusal, without
 from enforcer.cluster.etcd.records import utc_now
 from enforcer.cluster.kubernetes import cleans
 from enforcer.cluster.kubernetes.parts import Parts
 from enforcer.cluster.kubernetes.records import DiskLease, StoreState
 from enforcer.model.clean_release import Release
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, Lease
+from enforcer.model.lease_facts import trim_facts
 from enforcer.model.resource import ResourceId
 
 POLL_S = 0.25  # while this node joins

@@ -12,8 +12,8 @@ import re
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
-from enforcer.cluster.claims import MAX_FACT
 from enforcer.model.intent import Intent
+from enforcer.model.lease_facts import MAX_FACT
 from enforcer.model.workload import Workload
 
 #: One entry for each volume of each pod, with its keys (``volume_paths.py``).

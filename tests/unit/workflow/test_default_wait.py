@@ -12,11 +12,11 @@ import pytest
 from lab_court import Court, entry, mount, refuses
 from lab_node import A1, A2, DISK, ME, MOMENTS, OTHER, PART, SAN, SECOND, B, run, turn
 
-from enforcer.cluster.claims import trim_facts
 from enforcer.kernel.abi import EventKind
 from enforcer.model import clock
 from enforcer.model.intent import Effect
 from enforcer.model.lease import Lease
+from enforcer.model.lease_facts import trim_facts
 from enforcer.model.resource import Mode, ResourceId
 from enforcer.model.volumes import WISHES
 from enforcer.policy.parse import parse
