@@ -12,6 +12,7 @@ from enforcer.cluster.manager.pacemaker_configuration import Managed
 from enforcer.cluster.view import NoCluster, Opinion, Stance
 from enforcer.daemon import assembly
 from enforcer.daemon.homes import users
+from enforcer.daemon.leftovers import wiring as leftovers
 from enforcer.kernel import abi
 from enforcer.model import disk_facts
 from enforcer.model.lease import Liveness
@@ -249,6 +250,7 @@ def test_the_store_of_one_node_starts_no_shared_stack(site, monkeypatch):
     one.set("store", kind=StoreKind.SQLITE)
     one.set("cluster", view=type(one.settings.cluster.view)("pacemaker"))
     monkeypatch.setattr(assembly, "make_view", lambda *_: NoCluster())
+    monkeypatch.setattr(leftovers, "wire", lambda *_: leftovers.Leftovers(is_shut_down=lambda _: False))
     assert one.up().starts() == [] and one.reasons() == {"no lease store for a multi-attached device"}
     assert one.policy(rule("enforce", "wwn-*", more="multi_attached = false")).starts() == BOTH
 
