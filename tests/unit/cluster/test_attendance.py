@@ -38,7 +38,7 @@ def test_a_break_begins_the_time_anew(then):
 def test_an_answer_that_has_waited_counts_from_its_request():
     second = 0
     attendance = Attendance(10, lambda: second * 10**9)
-    for second, age_s, watched in ((0, 0, False), (3, 0, False), (12, 6, False), (13, 1, True)):  # noqa: B007
+    for second, age_s, watched in ((0, 0, False), (3, 0, False), (12, 6, False), (13, 1, True)):  # noqa: B007, for the clock
         attendance.read(1, age_ns=age_s * 10**9)
         assert attendance.watched == watched
 

@@ -267,7 +267,7 @@ async def test_a_lun_that_may_be_in_use_is_refused(node, array, case, said, monk
         node.add(replace(node.there[PART], system="holds /usr"))
     if case == "unreadable":
         # This open always fails, so no file is left to close.
-        monkeypatch.setattr("enforcer.workflow.disks.veto_checks.look", lambda *_, **__: open("/"))  # noqa: SIM115
+        monkeypatch.setattr("enforcer.workflow.disks.veto_checks.look", lambda *_, **__: open("/"))  # noqa: SIM115, raises
     node.store.out_of_reach, before = case == "no store", dict(node.store.records)
     with pytest.raises(EnforcerError, match=said):
         await verb(node).answer({"lun": A.lun})
