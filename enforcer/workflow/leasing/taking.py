@@ -19,7 +19,7 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import COPY, Claim, Denied, Granted, Guarantee, HeldLease, Lease, Liveness, Standing
 from enforcer.model.lifecycle import Action
 from enforcer.model.pools import is_pool
-from enforcer.model.resource import Device, Mode, ResourceId, UseKind
+from enforcer.model.resource import Device, Mode, ResourceId, Resources, UseKind
 from enforcer.model.steps import STORE
 from enforcer.workflow._evidence.proofs import NoBlocks
 from enforcer.workflow.disks.grips import most_specific
@@ -151,7 +151,7 @@ class Taking:
             None if paths_ns is None else await self._disks.against_paths(need, self._left_s(end_ns))
         ):
             return denied
-        others = [each for each in others if await self._may_share(each, end_ns)]
+        others = await self._fit_to_share(need, others, end_ns)
         is_joint = bool(others)
         denied = await self._serve(me, others, asked_ns, end_ns)
         if denied and is_joint and not denied.blocking and self._left_s(end_ns) > LAST_TRY_S:
@@ -162,12 +162,20 @@ class Taking:
                 each.below = me.below
         return denied
 
-    async def _may_share(self, other: Waiter, end_ns: int) -> bool:
-        """Put another use before the checks that its grant must pass, as far as they depend on its volume."""
-        other.need = self._with_new(other.need)
-        if any(map(self._ledger.is_stopped, other.need.resources)) or self._in_the_way(other.need):
-            return False
-        return await self._check_cluster(other.need, self._left_s(end_ns)) is None
+    async def _fit_to_share(self, first: Need, others: list[Waiter], end_ns: int) -> list[Waiter]:
+        """Select the uses that pass the checks before a grant, as far as these depend on their volumes.
+
+        It is the first caller who waits. So the store is read once for all, and for at most half of the time left.
+        """
+        for each in others:
+            each.need = self._with_new(each.need)
+        running = (each for each in others if not any(map(self._ledger.is_stopped, each.need.resources)))
+        fit = [each for each in running if not self._in_the_way(each.need)]
+        denied = await self._check_cluster(_for_all(first, fit), self._left_s(end_ns) / 2)
+        if denied is None:
+            return fit
+        used = Resources(use.lease.resource for use in denied.users)
+        return [each for each in fit if denied.users and not any(map(used.meet, each.need.new))]
 
     async def _serve(self, me: Waiter, others: list[Waiter], asked_ns: int, end_ns: int) -> Denied | None:
         """Ask the store, and reserve the disks. Those that get no grant are taken out of ``others``."""
@@ -210,10 +218,9 @@ class Taking:
         for pool in _pools(outcome):  # the permit keeps its lease
             make_usable(self._ledger, pool, NoBlocks())
         await pool_turn.aclose()
-        of_all = replace(need, new=tuple(resource for each in uses for resource in each.need.new))
         denied = (
             await self._client.session.until_live(self._left_s(end_ns))
-            or await self._check_cluster(of_all, self._left_s(end_ns), granted=True)
+            or await self._check_cluster(_for_all(need, uses), self._left_s(end_ns), granted=True)
             or await self._reserve(disks, need)
         )
         if denied:
@@ -460,6 +467,11 @@ class Taking:
         """A permit lasts while its request is judged, and for ``PERMIT_NS`` after that."""
         if request in permits:
             permits[request] = self._now_ns() + PERMIT_NS
+
+
+def _for_all(first: Need, uses: Iterable[Waiter]) -> Need:
+    """Let one need stand for several uses of the same disks, in the check of the cluster."""
+    return replace(first, new=tuple(resource for each in uses for resource in each.need.new))
 
 
 def _pools(outcome: Granted) -> set[ResourceId]:
