@@ -81,7 +81,7 @@ class OldMaps:
         self.on_look: Callable[[Mapping[DevNum, Behind]], None] = lambda _: None
 
     async def against_use(
-        self, devices: Iterable[Device], reads: GrantReads | None = None, exact: Container[DevNum] = ()
+        self, devices: Iterable[Device], reads: GrantReads, exact: Container[DevNum] = ()
     ) -> Denied | None:
         """Why one of these devices, or a volume below them, must not be written to.
 
