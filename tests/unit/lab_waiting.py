@@ -7,6 +7,8 @@
 from __future__ import annotations
 
 import asyncio
+import sys
+import threading
 import time
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
@@ -42,6 +44,36 @@ class JumpingClock:
         return self.real() + self.ahead_s
 
 
+class _HandOvers:
+    """A loop's ``run_in_executor``, and the work that has not come back from it."""
+
+    def __init__(self, real: Callable[..., asyncio.Future[Any]]) -> None:
+        self._real = real
+        self._threads: dict[asyncio.Future[Any], list[int]] = {}  # empty until the work has begun
+
+    def __call__(self, executor: object, work: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
+        def noted() -> T:
+            thread.append(threading.get_ident())
+            return work(*arguments)
+
+        thread = list[int]()
+        answer = self._real(executor, noted)
+        self._threads[answer] = thread
+        answer.add_done_callback(self._threads.pop)
+        return answer
+
+    def all_hang(self) -> bool:
+        return all(thread and _hangs(thread[0]) for thread in self._threads.values())
+
+
+def _hangs(thread: int) -> bool:
+    """Tell whether a thread waits for an event that is not set, with a limit that no test reaches."""
+    frame = sys._current_frames().get(thread)
+    while frame and frame.f_code is not threading.Event.wait.__code__:
+        frame = frame.f_back
+    return bool(frame and (frame.f_locals["timeout"] or 0) >= LONG_S and not frame.f_locals["self"].is_set())
+
+
 def pass_s(seconds: float) -> None:
     """The clock of the running loop jumps: every limit of it that is reached by then is over.
 
@@ -50,7 +82,20 @@ def pass_s(seconds: float) -> None:
     loop: Any = asyncio.get_running_loop()
     if not isinstance(loop.time, JumpingClock):
         loop.time = JumpingClock(loop.time)
+    if not isinstance(loop.run_in_executor, _HandOvers):
+        loop.run_in_executor = _HandOvers(loop.run_in_executor)
     loop.time.ahead_s += seconds
+
+
+async def at_rest() -> None:
+    """Wait until only time can move the loop on. A jump before that would make a healthy thread seem to hang.
+
+    It knows of the work that was handed to threads since the first :func:`pass_s`.
+    """
+    pass_s(0)
+    loop: Any = asyncio.get_running_loop()
+    await asyncio.sleep(0.002)
+    await until(lambda: not loop._ready and loop.run_in_executor.all_hang())
 
 
 async def in_vain(work: Coroutine[Any, Any, T], hangs: Callable[[], object]) -> T:
@@ -58,7 +103,8 @@ async def in_vain(work: Coroutine[Any, Any, T], hangs: Callable[[], object]) -> 
     pass_s(0)
     task = asyncio.ensure_future(work)
     await until(lambda: task.done() or hangs())
+    await at_rest()
     while not task.done():
         pass_s(LONG_S)
-        await asyncio.sleep(0.002)
+        await at_rest()
     return task.result()
