@@ -122,7 +122,7 @@ class _Call:
     per_try_s: float
     end: float
     term: int
-    tries: Tries[Json] = field(default_factory=Tries)
+    tries: Tries[Json] = field(default_factory=lambda: Tries(EtcdRefused))
     pause_s: float = PAUSE_S
     sent: bool = False  # by the latest try
     last: _NoAnswer | None = None

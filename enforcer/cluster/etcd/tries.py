@@ -15,7 +15,9 @@ T = TypeVar("T")
 class Tries(Generic[T]):
     """Keeps the oldest unanswered try at each member. The first answer wins."""
 
-    def __init__(self) -> None:
+    def __init__(self, refusal: type[Exception]) -> None:
+        """``refusal``: the error that is an answer too. It is raised however late it comes."""
+        self._refusal = refusal
         self._late: dict[Endpoint, asyncio.Task[T]] = {}
 
     def close(self) -> None:
@@ -60,11 +62,11 @@ class Tries(Generic[T]):
             _end(watches.values())
 
     def _answer(self) -> tuple[Endpoint, T] | None:
-        """Take the late tries that have ended. One that has failed says nothing."""
+        """Take the late tries that have ended. One that has failed says nothing, unless it was refused."""
         for member, task in list(self._late.items()):
             if task.done():
                 del self._late[member]
-                if task.exception() is None:
+                if task.exception() is None or isinstance(task.exception(), self._refusal):
                     return member, task.result()
         return None
 

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 from lab_access import no_secret_is_logged as no_secret_is_logged
@@ -14,10 +15,13 @@ from lab_access import refusal
 from lab_asking import play
 from lab_cluster import Cluster
 from lab_tls import PASSWORD, Secured, put, secured
+from lab_waiting import LONG_S
 
 from enforcer.cluster.etcd.access import EtcdAccess
 from enforcer.cluster.etcd.api import Etcd, get_prefix
 from enforcer.cluster.etcd.api import put as put_op
+from enforcer.cluster.etcd.client import PER_TRY_S
+from enforcer.cluster.etcd.http1 import Connection
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Denied, Granted, Standing
 
@@ -111,6 +115,38 @@ def test_many_calls_on_a_token_that_is_over_log_in_once(own: Secured, monkeypatc
         await asyncio.to_thread(end_tokens, own)
         await asyncio.gather(*(Etcd(access).read([get_prefix(ROOT)], budget_s=5) for _ in range(20)))
         assert len(logins) == 2
+        await access.close()
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("own", [300], indirect=True)
+@pytest.mark.parametrize("writes", [False, True])
+def test_a_slow_member_is_heard_when_it_says_that_the_token_is_over(
+    own: Secured, monkeypatch: pytest.MonkeyPatch, writes: bool
+) -> None:
+    post, refusals = Connection.post, list[bytes]()
+
+    async def refuses_late(self: Connection, path: str, *more: Any) -> tuple[int, bytes]:
+        status, raw = await post(self, path, *more)
+        if status != 200 and path.endswith("/txn"):
+            refusals.append(raw)
+            if len(refusals) > 1:
+                await asyncio.Event().wait()
+            await asyncio.sleep(PER_TRY_S + 0.1)
+        return status, raw
+
+    async def scenario() -> None:
+        access = EtcdAccess(own.store)
+        etcd = Etcd(access)
+        before = (await etcd.read([get_prefix(ROOT)], budget_s=LONG_S)).revision
+        await asyncio.to_thread(end_tokens, own)
+        monkeypatch.setattr(Connection, "post", refuses_late)
+        if writes:
+            assert (await etcd.write([], [put_op("/enforcer/test-x", b"1")], budget_s=LONG_S)).revision == before + 1
+        else:
+            assert (await etcd.read([get_prefix(ROOT)], budget_s=LONG_S)).revision == before
+        assert refusals
         await access.close()
 
     asyncio.run(scenario())
