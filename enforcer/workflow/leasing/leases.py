@@ -165,14 +165,14 @@ class Leases:
                 return Denied(Standing.UNKNOWN, "its lease or its use has just changed", remedy="try again")
             for claim in claims:
                 self._held.tighten(claim)
-            self._ledger.publish()
+            self._ledger.publish(resources)
             facts = live[0].lease.facts
             outcome = await self._turns.ask(self._store, claims, facts, asked_ns=asked_ns, left_s=RESTATE_S)
             if isinstance(outcome, Denied):
                 return outcome
             for lease in outcome.leases:
                 self._held.happened(lease.resource, lifecycle.Granted(lease.token, fresh=False, idle=False), lease)
-            self._ledger.publish()
+            self._ledger.publish(resources)
             if denied := await self._disk_checks.drop_after_handover(resources):
                 log.info("after a hand-over: %s; the next request tries again", denied.reason)
             return None

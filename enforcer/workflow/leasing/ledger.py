@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from enforcer.cluster.store import LeaseStore
@@ -19,7 +19,11 @@ Tell = Callable[[Mapping[ResourceId, Held], Collection[ResourceId]], None]
 
 
 class Unpromised(OSError):
-    """The promise of a live lease could not be written down, so the guard's table must not hear of that lease."""
+    """The promises of some live leases are not written down, so the guard's table must not hear of those leases."""
+
+    def __init__(self, resources: Iterable[ResourceId], cause: OSError) -> None:
+        super().__init__(cause.errno, cause.strerror, cause.filename)
+        self.resources = frozenset(resources)
 
 
 @dataclass
@@ -37,9 +41,21 @@ class Ledger:
     wished: frozenset[ResourceId] = frozenset()  # callers on other nodes wait for these
     last_grants: Mapping[str, tuple[str, int]] = field(default_factory=dict)  # as the last round has read them
 
-    def publish(self) -> None:
-        """What has changed goes to the revoker first, and then to the guard. Raises OSError: it is told next time."""
-        held, changed = self.held, self.held.changed
+    def publish(self, needed: Iterable[ResourceId] = ()) -> None:
+        """What has changed goes to the revoker first, and then to the guard. Raises OSError: it is told next time.
+
+        A lease without its promise is held back alone. That raises Unpromised only if it is among the ``needed``.
+        """
+        try:
+            self._publish(self.held.changed)
+        except Unpromised as error:
+            self._publish(self.held.changed - error.resources)
+            self.held.changed |= error.resources
+            if not error.resources.isdisjoint(needed):
+                raise
+
+    def _publish(self, changed: Collection[ResourceId]) -> None:
+        held = self.held
         self.tell(held, changed)
         luns = self.others.changed | {r.lun for r in changed if self.others.meet(r)}
         # what we were granted is newer than what we had read of others

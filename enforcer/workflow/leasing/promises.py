@@ -240,7 +240,7 @@ class Promises:
         """Write down all that is held now, before anything is permitted under it.
 
         ``changed``: what is held anew, in another way, or no more; None if the devices may have changed, too.
-        Raises Unpromised if one of these is live, and the file lacks its promise; OSError, ValueError.
+        Raises Unpromised for the live ones whose promise the file lacks, or gets too late; OSError, ValueError.
         """
         fencing = [r for r in (held if changed is None else changed) if r in held and _relies_on_file(held[r])]
         self._held = held
@@ -249,20 +249,27 @@ class Promises:
             self._update(changed)
         except OSError as error:
             self._told = None  # so that run() writes it later, and logs the failure
-            if fencing and not self._file_has(fencing):
-                raise Unpromised(error.errno, error.strerror, error.filename) from None
-        if any(self._of_live(resource) is not None for resource in fencing) and sleep_has_begun(self._run_dir):
-            raise OSError(errno.EBUSY, GOING_TO_SLEEP)  # its grant has come very late
+            if fencing and (lacking := self._not_in_file(fencing)):
+                raise Unpromised([*lacking, *self._too_late(fencing)], error) from None
+        if late := self._too_late(fencing):
+            raise Unpromised(late, OSError(errno.EBUSY, GOING_TO_SLEEP))
 
-    def _file_has(self, resources: Iterable[ResourceId]) -> bool:
-        """Tell whether the file has all that these leases promise, as it is. Raises OSError, ValueError."""
+    def _too_late(self, resources: Iterable[ResourceId]) -> list[ResourceId]:
+        """Select the writers' leases if a sleep has begun. Their grant has come very late."""
+        writing = [resource for resource in resources if self._of_live(resource) is not None]
+        return writing if writing and sleep_has_begun(self._run_dir) else []
+
+    def _not_in_file(self, resources: Iterable[ResourceId]) -> list[ResourceId]:
+        """Select the leases of which the file, as it is, lacks a promise. Raises OSError, ValueError."""
         texts, resets = set(map(promise_text, read_promises(self._run_dir))), read_resets(self._run_dir)
-        return _read_held(self._run_dir) and all(
-            str(resource) in resets
-            if self._held[resource].lease.guarantee is Guarantee.WATCHDOG
-            else resource in self._cut and all(self._promises[dev] in texts for dev in self._under.of(resource))
-            for resource in resources
-        )
+        keeps_awake = _read_held(self._run_dir)
+
+        def has(resource: ResourceId) -> bool:
+            if self._held[resource].lease.guarantee is Guarantee.WATCHDOG:
+                return str(resource) in resets
+            return resource in self._cut and all(self._promises[dev] in texts for dev in self._under.of(resource))
+
+        return [resource for resource in resources if not (keeps_awake and has(resource))]
 
     def _update(self, changed: Collection[ResourceId] | None) -> None:
         """Bring the file into line with the leases. Raises OSError, ValueError."""

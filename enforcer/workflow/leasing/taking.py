@@ -213,7 +213,7 @@ class Taking:
         new = frozenset(lease.resource for lease in disks if lease.resource not in self._held)
         late = [self._enter(parts[each], each.need) for each in uses]  # first: whatever happens, we know what is ours
         if denied := next(filter(None, late), None):
-            return self._publish() or denied
+            return self._publish(outcome.leases) or denied
         self._permit(parts[uses[0]].leases, need)
         for pool in _pools(outcome):  # the permit keeps its lease
             make_usable(self._ledger, pool, NoBlocks())
@@ -224,7 +224,7 @@ class Taking:
             or await self._reserve(disks, need)
         )
         if denied:
-            return self._unused(outcome, new, need, self._publish() or denied)
+            return self._unused(outcome, new, need, self._publish(outcome.leases) or denied)
         for each, part in parts.items():
             each.grant, each.new = part, new & each.need.resources
         return None
@@ -241,7 +241,7 @@ class Taking:
             or self._lost_pool(_pools(outcome))
         )
         # what was granted is ours, refused or not: its uses are counted for it, and it is promised
-        if denied := self._publish() or denied:
+        if denied := self._publish(outcome.leases) or denied:
             return self._unused(outcome, me.new, need, denied)
         self._permit(outcome.leases, need)
         self._vetoes.cleans.used(outcome.leases, need.facts.get("kind", ""))
@@ -261,10 +261,10 @@ class Taking:
     def _left_s(self, end_ns: int) -> float:
         return (end_ns - self._now_ns()) / 1e9
 
-    def _publish(self) -> Denied | None:
+    def _publish(self, leases: Iterable[Lease]) -> Denied | None:
         """Publish a grant. Without its promise, it does not reach the guard's table."""
         try:
-            self._ledger.publish()
+            self._ledger.publish(lease.resource for lease in leases)
         except Unpromised as error:
             return Denied(Standing.UNKNOWN, f"the promise of its lease cannot be written: {error}", remedy="try again")
         return None
@@ -306,7 +306,7 @@ class Taking:
         if any(Action.PERMIT not in lifecycle.step(h.life, asked)[1] for h in held):
             return None
         leases = tuple(h.lease for h in held)
-        if any(lease.resource in self._held.changed for lease in leases) and (denied := self._publish()):
+        if any(lease.resource in self._held.changed for lease in leases) and (denied := self._publish(leases)):
             return denied  # the guard would refuse, and the permit would keep a lease that holds up all others
         self._permit(leases, need)
         self._vetoes.cleans.used(leases, need.facts.get("kind", ""))
@@ -453,7 +453,7 @@ class Taking:
             held = self._held[lease.resource]
             held.refused, held.kept = False, None
             if need.facts.get("kind") == UseKind.DM_LOAD and self._held.note_maps(lease.resource, mapped=True):
-                self._ledger.publish()
+                self._ledger.publish([lease.resource])
             if need.request is not None:
                 held.permits[need.request] = self._now_ns() + PERMIT_NS + int(request_clock.left_s() * 1e9)
                 request_clock.at_end(partial(self._count_from_now, held.permits, need.request))
