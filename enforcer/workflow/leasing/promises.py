@@ -212,18 +212,18 @@ class Promises:
 
         A lease keeps the guarantee of its grant. So it has none from mode audit, or from before [lost] was set.
         """
-        grants: dict[int, list[Lease]] = {}  # by token, because the weakest disk of a grant decides for all
+        grants: dict[object, list[Lease]] = {}  # by use, because the weakest disk of a grant decides for all
         for lease, hold in held:
             writes = hold is Hold.LIVE and lease.mode is not Mode.PR
             is_use = not is_pool(lease.resource.lun) and not is_change(lease.resource)
             if writes and is_use and lease.guarantee is Guarantee.NONE:
-                grants.setdefault(lease.token, []).append(lease)
-        luns = {token: frozenset(lease.resource.lun for lease in leases) for token, leases in grants.items()}
+                grants.setdefault(lease.use, []).append(lease)
+        luns = {use: frozenset(lease.resource.lun for lease in leases) for use, leases in grants.items()}
         timed = self._by_time(set(luns.values()))
         found: dict[ResourceId, Guarantee] = {}
-        for token, leases in grants.items():
-            reserved = all(lease.mode is Mode.EX for lease in leases) and all(map(reservable, luns[token]))
-            if guarantee := Guarantee.RESERVATION if reserved else timed.get(luns[token]):
+        for use, leases in grants.items():
+            reserved = all(lease.mode is Mode.EX for lease in leases) and all(map(reservable, luns[use]))
+            if guarantee := Guarantee.RESERVATION if reserved else timed.get(luns[use]):
                 found |= {lease.resource: guarantee for lease in leases}
         return found
 

@@ -484,3 +484,12 @@ def test_without_room_only_a_live_lease_that_the_file_lacks_is_held_up(promises,
     assert told(tmp_path) or read_resets(tmp_path)
     promises.tell({}, [])
     assert not told(tmp_path) and not read_resets(tmp_path)
+
+
+def test_leases_that_only_share_a_token_lack_their_promises_each_by_itself(promises: Promises) -> None:
+    def mounted(lun: str, target: str) -> tuple[Lease, Hold]:
+        return Lease(ResourceId(lun), Mode.EX, ME, 7, "", Guarantee.NONE, {"target": target}), Hold.LIVE
+
+    leases = [mounted("wwn-a", "/a"), mounted("wwn-b", "/b"), mounted("virtio-c", "/b")]
+    found = promises.lacking(leases, lambda lun: lun.startswith("wwn-"))
+    assert {r for r, guarantee in found.items() if guarantee is Guarantee.RESERVATION} == {ResourceId("wwn-a")}
