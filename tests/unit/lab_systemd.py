@@ -55,8 +55,11 @@ def possible() -> bool:
 
 
 def service(command: str, unit: str = "", more: str = "") -> str:
-    """The text of a service that runs a command until it is stopped."""
-    return f"{_PLAIN}{unit}\n[Service]\nExecStart={command}\n{more}\n"
+    """The text of a service that runs a command until it is stopped. ``more`` may give it another type.
+
+    A simple service counts as started at the fork, before it has its working directory and its files.
+    """
+    return f"{_PLAIN}{unit}\n[Service]\nType=exec\nExecStart={command}\n{more}\n"
 
 
 def play(scene: Path, name: str, where: Path, units: dict[str, str]) -> Any:

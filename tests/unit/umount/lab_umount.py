@@ -275,7 +275,7 @@ def at_random(where: Path) -> list[Any]:
         for name in names:
             unit = "".join(f"Requires={each}\nAfter={each}\n" for each in needs[name])
             place, more = (db, waits if fails else "") if name in uses else (where, "")
-            text = f"[Unit]\nDefaultDependencies=no\n{unit}[Service]\nWorkingDirectory={place}\n{more}"
+            text = f"[Unit]\nDefaultDependencies=no\n{unit}[Service]\nType=exec\nWorkingDirectory={place}\n{more}"
             (where / "units" / name).write_text(f"{text}ExecStart=/bin/sleep 1000\n")
         run("systemctl", "daemon-reload")
         start(*names)

@@ -32,7 +32,7 @@ def test_units_are_started_with_what_they_need_and_only_those_are_stopped_again(
 
 
 def test_a_unit_that_does_not_start_is_named(tmp_path: Path) -> None:
-    broken = service("/bin/false").replace("[Service]\n", "[Service]\nType=oneshot\n")
+    broken = service("/bin/false", more="Type=oneshot")
     found = lab_systemd.play(SCENES, "failing", tmp_path, {"broken.service": broken})
     assert "step 1 of 1 failed: systemctl start -- broken.service" in found["why"], found
 
