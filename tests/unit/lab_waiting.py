@@ -82,8 +82,7 @@ def pass_s(seconds: float) -> None:
     loop: Any = asyncio.get_running_loop()
     if not isinstance(loop.time, JumpingClock):
         loop.time = JumpingClock(loop.time)
-    if not isinstance(loop.run_in_executor, _HandOvers):
-        loop.run_in_executor = _HandOvers(loop.run_in_executor)
+        loop.run_in_executor = loop.hand_overs = _HandOvers(loop.run_in_executor)
     loop.time.ahead_s += seconds
 
 
@@ -95,7 +94,17 @@ async def at_rest() -> None:
     pass_s(0)
     loop: Any = asyncio.get_running_loop()
     await asyncio.sleep(0.002)
-    await until(lambda: not loop._ready and loop.run_in_executor.all_hang())
+    await until(lambda: not loop._ready and loop.hand_overs.all_hang())
+
+
+async def pass_until(true: Callable[[], object], step_s: float) -> None:
+    """Let the clock jump in such steps until it is true, each time that the loop is at rest."""
+    end = time.monotonic() + LONG_S
+    await at_rest()
+    while not true():
+        assert time.monotonic() < end, "it did not come true"
+        pass_s(step_s)
+        await at_rest()
 
 
 async def in_vain(work: Coroutine[Any, Any, T], hangs: Callable[[], object]) -> T:
@@ -103,8 +112,5 @@ async def in_vain(work: Coroutine[Any, Any, T], hangs: Callable[[], object]) -> 
     pass_s(0)
     task = asyncio.ensure_future(work)
     await until(lambda: task.done() or hangs())
-    await at_rest()
-    while not task.done():
-        pass_s(LONG_S)
-        await at_rest()
+    await pass_until(task.done, LONG_S)
     return task.result()

@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from lab_node import ME, PART, SECOND, B, Node, disk, run
-from lab_waiting import HANG_S, pass_s, until
+from lab_waiting import HANG_S, at_rest, pass_s, until
 
 from enforcer.model.kept import Cause
 from enforcer.model.lease import Claim, Handover, HeldLease, Liveness
@@ -44,10 +44,10 @@ async def giving_back(node: Node) -> AsyncIterator[None]:
 
 
 async def seconds(count: int, step_s: float = 1.0) -> None:
-    """The loop's clock passes so many steps, and threads get a moment after each."""
+    """The loop's clock passes so many steps, and threads finish their work after each."""
     for _ in range(count):
         pass_s(step_s)
-        await asyncio.sleep(0.002)
+        await at_rest()
 
 
 class SlowStore:

@@ -8,7 +8,7 @@ import ctypes
 
 import pytest
 from lab_reserving import LUN, P1, TRANSPORTS, story
-from lab_waiting import pass_s, until
+from lab_waiting import at_rest, pass_s, until
 
 from enforcer.model import request_clock
 from enforcer.workflow.reservations.map_paths import LOADED_S
@@ -35,8 +35,9 @@ async def after_transition(node, work, *states):
     task = asyncio.ensure_future(work)
     await until(lambda: TRANSITIONING in node.world.array.ports.values())
     for _ in range(5):
-        await asyncio.sleep(0.01)
+        await at_rest()
         pass_s(1)
+    await at_rest()
     assert not task.done()
     show(node, *states)
     pass_s(1)

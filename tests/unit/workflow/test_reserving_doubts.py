@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 from lab_reserving import LUN, MAP, P1, P2, story
-from lab_waiting import pass_s, until
+from lab_waiting import pass_until
 
 from enforcer.model.disk_facts import Published, read
 from enforcer.model.lease import Guarantee
@@ -125,7 +125,7 @@ async def test_a_dead_path_keeps_no_live_one_out_and_leaves_the_map_again(world)
     assert await node.mount() == ""
     node.plug()
     assert await node.load(node.paths) == ""
-    await until(lambda: pass_s(LOADED_S) or node.paths[1].dev not in node.table)
+    await pass_until(lambda: node.paths[1].dev not in node.table, LOADED_S)
     assert node.writes() == [True, True]
 
 

@@ -11,7 +11,7 @@ import os
 
 import pytest
 from lab_reserving import LUN, World, story
-from lab_waiting import pass_s
+from lab_waiting import pass_until
 
 from enforcer.model import request_clock
 from enforcer.storage import nvme_commands
@@ -68,8 +68,7 @@ async def mount(node):
     """Mount, and let the pauses between its tries pass at once."""
     with request_clock.running(300):
         task = asyncio.ensure_future(node.mount())
-    while not (await asyncio.wait({task}, timeout=0.01))[0]:
-        pass_s(0.1)
+    await pass_until(task.done, 0.1)
     return task.result()
 
 

@@ -8,7 +8,7 @@ import errno
 
 import pytest
 from lab_reserving import LUN, P1, TRANSPORTS, story
-from lab_waiting import LONG_S, pass_s, until
+from lab_waiting import LONG_S, pass_until
 
 from enforcer.cluster.claims import refusal
 from enforcer.model.lease import Guarantee
@@ -91,7 +91,7 @@ async def test_a_failed_path_leaves_its_map_while_the_store_hangs(world):
     node.before_store = asyncio.Event().wait
     watching = asyncio.create_task(node.watch.run(LONG_S))
     switch(node, spare(node), up=False)
-    await until(lambda: pass_s(0.05) or len(node.table) == 2)
+    await pass_until(lambda: len(node.table) == 2, 0.05)
     watching.cancel()
 
 

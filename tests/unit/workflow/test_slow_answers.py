@@ -18,10 +18,10 @@ from typing import Any
 
 import pytest
 from lab_court import Court, entry, mount, refuses
-from lab_node import DISK, ME, OTHER, PART, SAN, SECOND, A, B, turn
+from lab_node import DISK, ME, OTHER, PART, SAN, SECOND, A, B
 from lab_pool_labels import SPARE, ZFS_LIST_AT
 from lab_reserving import P1, TRANSPORTS, World, story
-from lab_waiting import HANG_S, LONG_S, in_vain, pass_s, until
+from lab_waiting import HANG_S, LONG_S, at_rest, in_vain, pass_s, pass_until, until
 from test_pools import BOOKS, TANK, THIRD, Site
 
 from enforcer.cluster.view import Opinion, Stance, Use
@@ -60,9 +60,9 @@ class Holds:
         task = asyncio.ensure_future(work)
         await until(lambda: task.done() or self.held)
         for _ in range(seconds):
-            await turn(10)
+            await at_rest()
             pass_s(1)
-        await turn(10)
+        await at_rest()
         self._goes_on.set()
         return await task
 
@@ -100,6 +100,7 @@ async def _on_the_clock(work: Coroutine[Any, Any, Any], seconds: float = LONG_S)
 async def test_a_use_is_permitted_whichever_answer_is_slow(site: Site, monkeypatch: pytest.MonkeyPatch, use: str):
     node = site.node
     loop = asyncio.get_running_loop()
+    pass_s(0)  # first, so that a thread which is held before its job is seen to hang
     in_thread, does = loop.run_in_executor, node.disks.does
     site.court.rules(*node.policy.rules, deadline_s=30.0)
     for number in itertools.count():
@@ -223,7 +224,7 @@ async def test_a_hung_path_is_not_waited_for_once_another_knows_no_reservations(
     node.links[1 - hung].reach = knows_none
     look = asyncio.ensure_future(_on_the_clock(node.reservations.member("wwn-a").ports.report(), 1e9))
     try:
-        await until(lambda: pass_s(1) or look.done())
+        await pass_until(look.done, 1)
         assert look.exception().errno == errno.ENOTSUP
     finally:
         answers()

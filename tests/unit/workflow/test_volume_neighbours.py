@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from lab_node import OTHER, SECOND, B, Node, disk, run
 from lab_volumes import X, Y, resource, volume
-from lab_waiting import LONG_S, pass_s, until
+from lab_waiting import LONG_S, at_rest, pass_s, until
 
 from enforcer.model.lease import Granted
 from enforcer.model.resource import Device
@@ -56,7 +56,7 @@ def test_a_lost_release_makes_way_for_the_grant_of_a_neighbour(node: Node) -> No
         await until(lambda: node.store.calls.count("acquire") == 2)
         for _ in range(5):
             pass_s(1)
-            await asyncio.sleep(0.002)
+            await at_rest()
         made_way = resource("y") in node.store.ours()
         giving_back.cancel()
         asking.cancel()
