@@ -15,7 +15,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
 
@@ -75,7 +75,9 @@ def program() -> None:
     main: Any = importlib.import_module(name)
     main.SYSRQ = main.KMSG = os.devnull
     if "daemon" in name:
-        _without_kernel(where)
+        main._start = functools.partial(_start_without_kernel, where, main._start)
+        if (where / "impatient").exists():
+            importlib.import_module("enforcer.daemon.starting").EXTEND_S = 1
     if (where / "hup").exists():
         _hang_up_when_read(where / "enforcer.toml")
     sys.exit(main.main(["--config", str(where / "enforcer.toml")]))
@@ -91,8 +93,9 @@ def _hang_up_when_read(file: Path) -> None:
     sys.addaudithook(hear)
 
 
-def _without_kernel(where: Path) -> None:
-    from enforcer.daemon import signals, starting
+def _start_without_kernel(where: Path, start: Callable[..., int], *arguments: object) -> int:
+    """Replace the gate while the start is watched: these imports take most of its time, as the daemon's own do."""
+    from enforcer.daemon import signals
     from enforcer.kernel import prerequisites
     from tools.rig.gate import FakeGate
 
@@ -105,7 +108,8 @@ def _without_kernel(where: Path) -> None:
     prerequisites.require = lambda: None
     signals.in_force, signals.Start = in_force, functools.partial(signals.Start, root=where / "root")
     if (where / "impatient").exists():
-        starting.EXTEND_S, signals.HUNG_S = 1, 1
+        signals.HUNG_S = 1
+    return start(*arguments)
 
 
 def systemctl(*words: str) -> str:
