@@ -11,9 +11,11 @@ from lab_court import entry
 from lab_marks import mmp
 from lab_node import ME, turn
 from lab_reserving import story
+from lab_waiting import LONG_S
 
 from enforcer.kernel.abi import GuardState
 from enforcer.model.intent import Effect, Source
+from enforcer.storage import disk_access
 from enforcer.storage.vetoes.look import HEAD_BYTES
 from enforcer.workflow.leasing.joint_grants import MOST_LEASES
 from tools.rig.array import WE
@@ -256,10 +258,17 @@ async def test_within_the_second_a_volume_still_reads_its_group(group):
 # -- reads -------------------------------------------------------------------------------------------------------------
 
 
+@pytest.fixture
+def quick_disks(monkeypatch):
+    """No disk counts as slow, however busy this machine is. A slow one gets its questions side by side."""
+    monkeypatch.setattr(disk_access, "_SLOW_S", LONG_S)
+
+
 def reads_of_the_start(group, dev):
     return sum(each == dev and offset + length <= HEAD_BYTES for each, offset, length in group.reads)
 
 
+@pytest.mark.usefixtures("quick_disks")
 @story
 async def test_the_start_of_a_disk_is_read_once_for_one_use(group):
     for number in (0, 1):
@@ -269,6 +278,7 @@ async def test_the_start_of_a_disk_is_read_once_for_one_use(group):
         assert (reads_of_the_start(group, DISK), reads_of_the_start(group, map_of(number))) == (1, 1), group.reads
 
 
+@pytest.mark.usefixtures("quick_disks")
 @story
 async def test_the_start_of_a_disk_is_read_once_for_all_uses_of_a_grant(group):
     assert not refused(await group.burst(*SIX))
