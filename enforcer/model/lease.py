@@ -27,6 +27,7 @@ SELF_FENCING = frozenset({Guarantee.CUT, Guarantee.WATCHDOG})
 
 
 FOR_A_READER = ", for a reader"  # in the reason of a permit
+SET = "set"  # among the facts: it tells apart the sets that sanlock has granted in one step
 POD, CLAIM = "pod", "claim"  # facts of a lease in Kubernetes, as NAMESPACE/NAME
 HOST = "host"  # the fact of a lease that tells its holder's host name, where that is not the node's
 COPY = "copy"  # the fact of a lease whose holder has a rule that calls its LUNs copies
@@ -101,9 +102,9 @@ class Lease:
     handover: Handover | None = None
 
     @property
-    def use(self) -> tuple[int, str, str]:
-        """What it has in common with the other leases of its use. The volumes of a joint grant share only the token."""
-        return self.token, self.facts.get("volume", ""), self.facts.get("target", "")
+    def use(self) -> tuple[int, str, str, str]:
+        """What it has in common with the other leases of its use. Uses that were granted together share the token."""
+        return self.token, self.facts.get(SET, ""), self.facts.get("volume", ""), self.facts.get("target", "")
 
 
 class Liveness(StrEnum):

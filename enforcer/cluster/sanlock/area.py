@@ -66,7 +66,11 @@ _DIGEST: Final = 32
 _BLKSSZGET, _BLKGETSIZE64 = 0x1268, 0x80081272  # include/uapi/linux/fs.h
 
 
-class WrongLeader(StoreUnavailable):
+class NotWritten(StoreUnavailable):
+    """A step has failed before it wrote anything."""
+
+
+class WrongLeader(NotWritten):
     """The lease on the disk does not allow a step, which has written nothing."""
 
 
@@ -171,7 +175,7 @@ class Area:
             geometry, found = self._headers(fd)
             if len(body) > geometry.body_bytes:
                 what = f"the records do not fit into the {geometry.body_bytes} bytes of a body"
-                raise self._trouble(what, "enforcer who shows leases that nobody needs")
+                raise self._trouble(what, "enforcer who shows leases that nobody needs", NotWritten)
             if not 0 < lease.host_id <= geometry.hosts:
                 raise BadConfiguration(f"{self.device} is made for host ids 1 to {geometry.hosts}")
             try:
@@ -179,7 +183,7 @@ class Area:
             except StoreUnavailable as error:
                 raise WrongLeader(str(error), hint=error.hint) from None
             if time.monotonic() >= end_s:
-                raise self._trouble("took too long", "look for disk errors in the kernel log")
+                raise self._trouble("took too long", "look for disk errors in the kernel log", NotWritten)
             good = {place: number for place, number in found.items() if place not in self._damaged_copies}
             worse_first = sorted(COPIES, key=lambda copy: good.get((lease.host_id, copy), -1))
             for copy in worse_first:
@@ -317,8 +321,8 @@ class Area:
         hint = f'see docs/sanlock.md, "Damaged records", about {self.device}'
         return self._trouble(f"is damaged: {what} can be read", hint)
 
-    def _trouble(self, what: str, hint: str) -> StoreUnavailable:
-        return StoreUnavailable(f"the record area {self.device} {what}", hint=hint)
+    def _trouble(self, what: str, hint: str, kind: type[StoreUnavailable] = StoreUnavailable) -> StoreUnavailable:
+        return kind(f"the record area {self.device} {what}", hint=hint)
 
     @contextmanager
     def _opened(self, flags: int) -> Iterator[int]:

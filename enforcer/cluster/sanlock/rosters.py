@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from enforcer.cluster.claims import without
 from enforcer.cluster.rosters import CALL_S, changed_leases, not_over
+from enforcer.cluster.sanlock.changes import Work
 from enforcer.cluster.sanlock.records import Records
 from enforcer.cluster.sanlock.snapshot import Moment
 from enforcer.model.errors import LeaseLost, StoreUnavailable
@@ -16,11 +17,11 @@ from enforcer.model.lease import Holder
 from enforcer.model.roster import Member, Roster
 
 Look = Callable[[float], Awaitable[Moment]]
-Step = Callable[[Callable[[Moment], tuple[Roster, Records]], float], Awaitable[Roster]]
+Step = Callable[[Work[Roster], float, frozenset[str]], Awaitable[Roster]]
 
 
 class SanlockRosters:
-    """See Rosters. ``look`` reads all records and ``step`` changes them, each within so many seconds."""
+    """See Rosters. ``look`` reads all records and ``step`` changes those of some LUNs, each within so many seconds."""
 
     def __init__(self, me: Holder, look: Look, step: Step) -> None:
         self._me, self._look, self._step = me, look, step
@@ -45,7 +46,7 @@ class SanlockRosters:
         if records == now.records:
             return roster
         try:
-            return await self._step(work, max(0.0, end - clock()))
+            return await self._step(work, max(0.0, end - clock()), frozenset({lun}))
         except LeaseLost as fenced:
             raise StoreUnavailable(str(fenced), hint=fenced.hint) from None
 

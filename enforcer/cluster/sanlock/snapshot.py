@@ -29,6 +29,7 @@ class Moment:
     deltas: Mapping[int, Delta] = field(default_factory=dict)
     used_bytes: int = 0  # of the records
     most_bytes: int = BODY_BYTES
+    place: int = 0  # how many changes come before this one in its step
 
     def held(self, lun: str | None = None) -> tuple[HeldLease, ...]:
         found = (lease for lease in self.records.leases if lun is None or lease.resource.lun == lun)

@@ -5,7 +5,8 @@
 sure that the lease was still its own, and gives it back. ``sanlock/area.py`` tells why a step that comes late can
 harm nobody. Steps of one node come one after the other; one whose disk hangs keeps the turn, so that whoever comes
 after it gets UNKNOWN in its time. Its write may still be carried out: then records of ours are there that nobody
-was told of, and they are never simply kept but written anew, under a new token.
+was told of, and they are never simply kept but written anew, under a new token. Changes of different LUNs that wait
+for their turn share a step (``changes.py``).
 
 **The token** of a set is the ``lver`` of the lease under which it was written, above a number that the area got when it
 was made (the time, so that tokens go on growing if it is made anew). The highest ever seen is on this node's own
@@ -56,8 +57,9 @@ from enforcer.cluster.sanlock._disk import Disk
 from enforcer.cluster.sanlock._joining import Joining
 from enforcer.cluster.sanlock._lock import FIRST_PAUSE_S, STATUS, Lock, late
 from enforcer.cluster.sanlock._paths import Paths
-from enforcer.cluster.sanlock._queue import Queue
+from enforcer.cluster.sanlock._queue import Plan, Queue
 from enforcer.cluster.sanlock.area import Image, WrongLeader
+from enforcer.cluster.sanlock.changes import Change, Work, numbered
 from enforcer.cluster.sanlock.client import SOCKET, HostState, SanlockDaemon, Space
 from enforcer.cluster.sanlock.records import Records
 from enforcer.cluster.sanlock.rosters import SanlockRosters
@@ -76,7 +78,6 @@ T = TypeVar("T")
 CALL_S = 3.0  # budget of calls that bring none of their own, where no caller waits
 HOSTS_S = 0.5  # for the daemon's word on which hosts are dead; without it nobody is, and the request goes on
 GIVE_BACK_S = 1.0
-_TRIES = 3  # of a step that finds a wrong leader: one for that leader, and one for a number that is given again
 
 
 class SanlockStore:
@@ -113,7 +114,7 @@ class SanlockStore:
         self._sure = SureTokens()
         self._last_read = Records()
         self._offered: node_states.Offer | None = None
-        self._queue = Queue()
+        self._queue = Queue(self._try_step)
         self._tasks: set[asyncio.Task[Any]] = set()
 
     @property
@@ -182,7 +183,8 @@ class SanlockStore:
                 return Granted(token, tuple(ruling.mine[r] for r in ruling.wanted), fresh), now.records
             for lease in ruling.mine.values():  # a write that has failed may still reach the disk
                 self._sure.doubt(lease.resource, lease.token)
-            new = ruling.leases(now.token, utc_now(), self._promised(claims, ruling.mine.values()), facts)
+            promised = self._promised(claims, ruling.mine.values())
+            new = numbered(ruling.leases(now.token, utc_now(), promised, facts), now)
             gone = [*(h.lease for h in ruling.taken_over), *ruling.mine.values()]
             kept = without(now.records.leases, gone)
             luns = {r.lun for r in ruling.wanted if not is_name(r.lun)}  # see etcd/grants.py
@@ -193,7 +195,9 @@ class SanlockStore:
             return Granted(now.token, new, fresh, tuple(x for x in cleans if x.resource in ruling.wanted)), after
 
         async def decide(end: float) -> Granted | Denied:
-            return await self._refusal_again(claims, end) or await self._step(work, end)
+            is_handover = any(claim.handover for claim in claims)  # the audit log knows one only by its token
+            change = Change(work, end, frozenset(() if is_handover else (claim.resource.lun for claim in claims)))
+            return await self._refusal_again(claims, end) or await self._queue.step(change)
 
         try:
             answer = await self._answer(decide, budget_s)
@@ -251,7 +255,7 @@ class SanlockStore:
             new = tuple(clean for _, _, clean in mine if clean and stays_clean(clean, near(kept, [clean])))
             return {*releases} - {*mine}, replace(now.records, leases=kept, cleans=now.records.cleans + new)
 
-        lost = await self._change(work, CALL_S)
+        lost = await self._change(work, CALL_S, frozenset(each.resource.lun for each in releases))
         for resource, token, _ in releases:
             self._sure.ended([resource], token)
         check_released(lost)
@@ -345,7 +349,7 @@ class SanlockStore:
             return tuple(mine), replace(now.records, leases=after)
 
         # The higher sequence voids a write of the daemon before that is still on its way to the disk.
-        mine = await self._answer(lambda end: self._step(work, end, always_writes=True), CALL_S)
+        mine = await self._answer(lambda end: self._queue.step(Change(work, end, always_writes=True)), CALL_S)
         self._sure.confirm(mine)
         return mine
 
@@ -370,7 +374,7 @@ class SanlockStore:
         """All records at one moment, without the lease if nobody writes."""
 
         async def look(end: float) -> Moment:
-            return await self._quiet_moment(end) or await self._step(lambda now: (now, now.records), end)
+            return await self._quiet_moment(end) or await self._queue.step(Change(lambda now: (now, now.records), end))
 
         return await self._answer(look, budget_s)
 
@@ -385,8 +389,8 @@ class SanlockStore:
             await asyncio.sleep(random.uniform(0, FIRST_PAUSE_S * 2**attempt))
         return None
 
-    async def _change(self, work: Callable[[Moment], tuple[T, Records]], budget_s: float) -> T:
-        return await self._answer(lambda end: self._step(work, end), budget_s)
+    async def _change(self, work: Work[T], budget_s: float, luns: frozenset[str] = frozenset()) -> T:
+        return await self._answer(lambda end: self._queue.step(Change(work, end, luns)), budget_s)
 
     async def _answer(self, work: Callable[[float], Coroutine[Any, Any, T]], budget_s: float) -> T:
         try:
@@ -394,17 +398,8 @@ class SanlockStore:
         except BadConfiguration as error:  # what was well when we began
             raise StoreUnavailable(str(error), hint=error.hint) from None
 
-    async def _step(self, work: Callable[[Moment], tuple[T, Records]], end: float, *, always_writes: bool = False) -> T:
-        """``work`` under the lease: its answer, and the records that are to be from then on."""
-        async with self._queue.step():
-            for _ in range(_TRIES - 1):
-                try:
-                    return await self._try_step(work, end, always_writes)
-                except WrongLeader as error:
-                    log.info("a step begins again: %s", error)
-            return await self._try_step(work, end, always_writes)
-
-    async def _try_step(self, work: Callable[[Moment], tuple[T, Records]], end: float, always_writes: bool) -> T:
+    async def _try_step(self, plan: Plan, end: float, always_writes: bool) -> None:
+        """Read the records under the lease, and write those that ``plan`` makes of them."""
         hold = await self._lock.take(end)
         try:
             lease, (image, still) = await self._lock.under(hold, lambda: (self._area.leader(), self._disk.read()))
@@ -418,14 +413,13 @@ class SanlockStore:
             here = registered(now, self.holder, self._space.host_id, joined=True, former_names=self._former_names)
             present = {**now.witness.present, self.holder.node: self.holder}
             witness = replace(now.witness, present=present, fenced=here.fenced.keys())
-            answer, after = work(replace(now, records=here, witness=witness))
+            after, end = plan(replace(now, records=here, witness=witness))
             crowded = node_states.must_go(after, now.used_bytes, now.most_bytes)
             if always_writes or after != now.records or not image.whole or crowded:
                 await self._lock.under(
                     hold, lambda: self._area.write(lease, token, _body(after, now.most_bytes), end_s=end)
                 )
                 await self._tokens.raise_to({"": token})
-            return answer
         finally:
             await hold.give_back(budget_s=GIVE_BACK_S)
 

@@ -1,21 +1,29 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Callers that wait for the disk of the leases share the next look at it, and never an earlier one."""
+"""Callers that wait for the disk of the leases share the next look at it, and never an earlier one.
+
+Their changes share a step, and each is judged by itself.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator
+import time
+from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 from lab_sanlock import JOIN_S, Disk, SanlockHosts
-from test_sanlock_store import GEOMETRY, held, must_take, play, scribble
+from test_sanlock_store import GEOMETRY, held, must_take, play, scribble, take
 
+from enforcer.cluster.sanlock import area
 from enforcer.cluster.sanlock.area import BLOCK, COPIES
 from enforcer.cluster.sanlock.store import SanlockStore
-from enforcer.model.errors import StoreUnavailable
+from enforcer.model.errors import LeaseLost, StoreUnavailable
+from enforcer.model.lease import Claim, Denied, Granted, Standing
+from enforcer.model.resource import Mode, ResourceId
 
 pytestmark = pytest.mark.thorough
 
@@ -84,5 +92,101 @@ def test_damage_since_the_last_look_reaches_each_caller(sanlock_hosts: SanlockHo
                 scribble(disk, GEOMETRY.header_at(2, copy), bytes(BLOCK))
             callers = asyncio.gather(*(one.leases() for _ in range(3)), return_exceptions=True)
         assert all(isinstance(each, StoreUnavailable) and "is damaged" in str(each) for each in await callers)
+
+    play(sanlock_hosts, tmp_path, scenario)
+
+
+async def together(store: SanlockStore, *calls: Awaitable[Any]) -> list[Any]:
+    """Let all calls wait for their turn before the first has it. An error is the answer of its call."""
+    async with store._queue._turn:
+        answers = asyncio.gather(*calls, return_exceptions=True)
+        async with asyncio.timeout(JOIN_S):
+            while len(store._queue._waiting) < len(calls):  # noqa: ASYNC110 - no event tells of it
+                await asyncio.sleep(0.01)
+    return await answers
+
+
+def release(store: SanlockStore, name: str, token: int) -> Awaitable[None]:
+    return store.release(frozenset({ResourceId(name)}), token)
+
+
+def test_changes_of_different_luns_share_a_step_and_each_gets_its_own_answer(
+    sanlock_hosts: SanlockHosts, tmp_path: Path
+) -> None:
+    async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
+        old = await must_take(one, "old")
+        theirs = await must_take(two, "theirs")
+        names = [f"wwn-{number}" for number in range(20)]
+        others = take(one, "theirs"), release(one, "old", old.token), release(one, "never", old.token)
+        refused, released, lost, *granted = await together(one, *others, *(take(one, name) for name in names))
+        assert isinstance(refused, Denied) and refused.standing is not Standing.UNKNOWN
+        assert released is None and isinstance(lost, LeaseLost)
+        assert {each.token for each in granted} == {theirs.token + 1}
+        assert [[str(lease.resource) for lease in each.leases] for each in granted] == [[name] for name in names]
+        assert len({each.lease.use for each in await two.leases()}) == 1 + len(names)
+        await release(one, names.pop(), theirs.token + 1)
+        assert await held(two) == {("theirs", "node-2"), *((name, "node-1") for name in names)}
+
+    play(sanlock_hosts, tmp_path, scenario)
+
+
+def test_two_grants_of_one_lease_never_have_one_token(sanlock_hosts: SanlockHosts, tmp_path: Path) -> None:
+    async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
+        read = one.acquire(frozenset({Claim(ResourceId("a"), Mode.PR)}), {}, budget_s=JOIN_S)
+        _, reader, writer = await together(one, take(one, "first"), read, take(one, "a"))
+        assert reader.token < writer.token
+        with pytest.raises(LeaseLost):
+            await release(one, "a", reader.token)
+        assert ("a", "node-1") in await held(two)
+
+    play(sanlock_hosts, tmp_path, scenario)
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_set_that_does_not_fit_refuses_no_other(sanlock_hosts: SanlockHosts, tmp_path: Path, order: int) -> None:
+    async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
+        large = one.acquire(frozenset(Claim(ResourceId(f"lun-{n}")) for n in range(600)), {}, budget_s=JOIN_S)
+        refused, granted = (await together(one, *[large, take(one, "a")][::order]))[::order]
+        assert "do not fit" in refused.reason and isinstance(granted, Granted)
+        assert await held(two) == {("a", "node-1")}
+
+    play(sanlock_hosts, tmp_path, scenario)
+
+
+def test_a_change_whose_time_ends_before_the_write_is_not_written_and_refuses_no_other(
+    sanlock_hosts: SanlockHosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
+        write, late_s = one._area.write, time.monotonic() + 1.5
+
+        def slow(*arguments: Any, end_s: float) -> None:
+            time.sleep(max(0, late_s - time.monotonic()))
+            write(*arguments, end_s=end_s)
+
+        monkeypatch.setattr(one._area, "write", slow)
+        answers = await together(one, take(one, "a"), take(one, "late", budget_s=1), take(one, "b"))
+        assert [*map(type, answers)] == [Granted, Denied, Granted]
+        assert await held(two) == {("a", "node-1"), ("b", "node-1")}
+
+    play(sanlock_hosts, tmp_path, scenario)
+
+
+def test_a_shared_write_that_fails_grants_nothing_and_what_it_left_gets_a_new_token(
+    sanlock_hosts: SanlockHosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
+        write = area.Area.write
+
+        def unconfirmed(*arguments: Any, end_s: float) -> None:
+            monkeypatch.undo()
+            write(*arguments, end_s=end_s)
+            raise StoreUnavailable("the path has failed")
+
+        monkeypatch.setattr(area.Area, "write", unconfirmed)
+        answers = await together(one, take(one, "a"), take(one, "b"))
+        assert [(each.standing, each.reason) for each in answers] == 2 * [(Standing.UNKNOWN, "the path has failed")]
+        (left,) = await two.leases("b")
+        again = await must_take(one, "b")
+        assert again.fresh and again.token > left.lease.token
 
     play(sanlock_hosts, tmp_path, scenario)

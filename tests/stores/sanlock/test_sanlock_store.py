@@ -17,6 +17,7 @@ from lab_sanlock import BODY_BYTES, FIRST_TOKEN, JOIN_S, Disk, SanlockHosts
 from enforcer.cluster.sanlock import _lock
 from enforcer.cluster.sanlock import area as sanlock_area
 from enforcer.cluster.sanlock import store as sanlock_store
+from enforcer.cluster.sanlock._queue import TRIES
 from enforcer.cluster.sanlock.area import BLOCK, HEAD_AT, LOCK, LOCK_AT, MIB, Area, Geometry, Leader
 from enforcer.cluster.sanlock.client import SanlockDaemon, SanlockHold
 from enforcer.cluster.sanlock.store import SanlockStore
@@ -319,7 +320,7 @@ def test_an_area_or_a_lease_that_was_set_back_is_not_believed(sanlock_hosts: San
         await must_take(one, "a")
         lock = keep(disk, LOCK_AT, MIB)
         records = keep(disk, HEAD_AT, disk_end() - HEAD_AT)
-        for number in range(sanlock_store._TRIES):  # each try gets the next number
+        for number in range(TRIES):  # each try gets the next number
             await must_take(one, f"b{number}")
         now = keep(disk, LOCK_AT, MIB)
         scribble(disk, LOCK_AT, lock)
