@@ -21,7 +21,7 @@ from enforcer._next_boot.links import Links
 from enforcer._next_boot.tables import unit_name
 from enforcer.boot.failed_services import FailedServices, Units
 from enforcer.install.mount_points import WAITING, starts_by_itself
-from enforcer.install.seal import Seals, clear_all, locked
+from enforcer.install.seal import Seals, clear_all, locked, parents
 from enforcer.linux.systemd import Systemd
 from enforcer.model.escape import for_terminal
 
@@ -79,13 +79,14 @@ class MountPoints:
         names = {file.name for file in self._waiting.glob("*")}
         waiting = [line for line in empty if starts_by_itself(line) and unit_name(line.target) in names]
         # Nothing is made in another empty mount point, and the mount point of a bind mount may have to be a file.
-        missing = [
-            seals.place(line.target)
+        hidden = {line.target for line in empty}
+        places = {line.target: seals.place(line.target) for line in waiting}
+        missing = {
+            places[line.target]
             for line in waiting
-            if {"bind", "rbind"}.isdisjoint(line.options)
-            and not any(tables.below(str(Path(line.target).parent), other.target) for other in empty)
-        ]
-        return seals.keep_only([seals.place(line.target) for line in waiting], missing)
+            if {"bind", "rbind"}.isdisjoint(line.options) and hidden.isdisjoint(parents(line.target))
+        }
+        return seals.keep_only(places.values(), missing)
 
 
 def _path(instance: str) -> str:

@@ -36,6 +36,12 @@ class Place(NamedTuple):
     path: str
 
 
+def parents(path: str) -> Iterator[str]:
+    """Yield the directories above an absolute path, the nearest first. pathlib is too slow for each line of fstab."""
+    while path != (above := os.path.dirname(path)):  # noqa: PTH120
+        yield (path := above)
+
+
 class Seals:
     """The flags of one node, for use while it is ``locked``. Methods raise OSError."""
 
@@ -54,7 +60,7 @@ class Seals:
 
     def place(self, path: str) -> Place:
         """Find the directory that a mount at this path would hide, or hides."""
-        return Place(next((str(top) for top in PurePath(path).parents if str(top) in self._types), "/"), path)
+        return Place(next((top for top in parents(path) if top in self._types), "/"), path)
 
     def keep_only(self, wanted: Collection[Place], missing: Collection[Place] = ()) -> list[str]:
         """Seal these directories, and clear all others. Those of ``missing`` are made first. Returns what has failed.

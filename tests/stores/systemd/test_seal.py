@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from enforcer._next_boot.tables import unit_name
-from enforcer.boot.seal import MountPoints
+from enforcer.boot.seal import WAITING, MountPoints
 from enforcer.install import seal
+from tools.scaling.first_uses import Work, _calls_counted
 
 LINE = "/dev/sdx /srv/db ext4 defaults"
 NESTED = f"{LINE}\n/dev/sdy /srv/db/wal ext4 defaults"
@@ -189,3 +190,22 @@ def test_no_flag_is_set_without_its_record(machine):
 
 def test_no_directory_takes_the_place_of_a_file_that_is_bound(machine):
     assert machine.boot("/srv/db/file /etc/file none bind", "/etc/file") == [] and not machine.at("etc/file").exists()
+
+
+def test_a_line_costs_no_more_beside_many_that_wait(machine):
+    """Each line of a boot has a process of its own, and all wait for one lock."""
+
+    def calls(count):
+        paths = [f"/srv/{count}/{number}" for number in range(count)]
+        fstab = "\n".join(f"/dev/sdx {path} ext4 defaults" for path in paths)
+        machine.boot(fstab, paths[0])
+        for path in paths[1:]:
+            (machine.root / WAITING / unit_name(path)).touch()
+        machine.boot(fstab, paths[0])
+        with _calls_counted(work := Work()):
+            assert machine.boot(fstab, paths[-1]) == []
+        assert machine.is_sealed(paths[-1])
+        return work.calls
+
+    one, few, many = calls(1), calls(1 + 10), calls(1 + 80)
+    assert many - one <= 1.25 * 8 * (few - one)
