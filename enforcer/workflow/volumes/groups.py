@@ -115,7 +115,7 @@ class Groups:
     async def with_uuid(self, uuid: str, beside: DevNum) -> Seen | None:
         """Find a group that has left this disk. A copy is not taken for its origin."""
         for last in (False, True):
-            for dev, disk in self._ways():
+            for dev, disk in self._ways(self._last):
                 if any(g.uuid == uuid for g in disk.committed) and self._is_copy(dev) is self._is_copy(beside):
                     with contextlib.suppress(OSError, BadMetadata):
                         if (seen := await self.on([dev])).states and seen.states[0].uuid == uuid:
@@ -195,10 +195,10 @@ class Groups:
     def _is_path(self, dev: DevNum) -> bool:
         return any(upper.carrier for upper in self._devices.above(dev))
 
-    def _ways(self) -> list[tuple[DevNum, _Disk]]:
-        """List the disks that were read, unless a multipath map has taken them since. Partitions of paths are last."""
+    def _ways(self, disks: Mapping[DevNum, _Disk]) -> list[tuple[DevNum, _Disk]]:
+        """List these disks, unless a multipath map has taken them since. Partitions of paths are last."""
         known = self._devices.known
-        found = [(known[dev].device, disk) for dev, disk in self._last.items() if dev in known]
+        found = [(known[dev].device, disk) for dev, disk in disks.items() if dev in known]
         found.sort(key=lambda each: not each[0].carrier and any(map(self._is_path, each[0].below[:1])))
         return [(device.dev, disk) for device, disk in found if not self._is_path(device.dev)]
 
@@ -213,7 +213,7 @@ class Groups:
         """
         on_copy = any(map(self._is_copy, read))
         left = set(wanted - {disk.uuid for disk in read.values()})
-        found = [dev for dev, disk in self._ways() if disk.uuid in left]
+        found = [dev for dev, _ in self._ways({dev: disk for dev, disk in self._last.items() if disk.uuid in left})]
         for dev in sorted(found, key=lambda dev: (not self._devices.above(dev), self._is_copy(dev) is not on_copy)):
             if dev in self._last and self._last[dev].uuid in left:
                 with contextlib.suppress(OSError, BadMetadata), own_limits():  # the request goes on without that disk
