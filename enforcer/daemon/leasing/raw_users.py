@@ -92,7 +92,8 @@ class RawUsers:
 
     def _ways(self, lun: str) -> list[Device]:
         """The paths of a map stay, unless a program has opened them: the daemon needs them to leave the LUN."""
-        ports, opened = LunPorts(lun, self._devices, self._disks), self._opened()
+        ports = LunPorts(lun, self._devices, self._disks)
+        opened = self._opened() if ports.maps() else ()  # it reads all uses of the node
         return [*ports.maps(), *(path for path in ports.paths() if not ports.maps() or path.dev in opened)]
 
     def _opened(self) -> set[DevNum]:

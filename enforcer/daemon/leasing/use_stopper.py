@@ -66,8 +66,9 @@ class UseStopper:
 
     def _has_other_use(self, lun: str, lost: Collection[DevNum]) -> bool:
         """A device that carries others is open for their sake. Of any other, a reader counts too."""
-        programs = self._opened_by_programs()
-        for device in (each for each in self._devices.on_lun(lun) if each.dev not in lost):
+        others = [each for each in self._devices.on_lun(lun) if each.dev not in lost]
+        programs = self._opened_by_programs() if others else ()  # it reads all uses of the node
+        for device in others:
             if device.system or device.dev in programs:
                 return True
             is_open = self._disks.is_open(device.dev) or self._devices.uses.in_use(device.dev)
