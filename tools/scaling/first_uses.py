@@ -229,9 +229,7 @@ async def whole_daemon(
     async with contextlib.AsyncExitStack() as stack:
         joined = await join(server, where, stack)
         await _use_elsewhere(joined, range(count, count + 2 * elsewhere), luns)
-        end_ns = boot_ns() + TTL_S * 10**9
-        gate.tables.deadline.put(0, abi.Deadline(deadline_ns=end_ns))
-        write_beat(where / "run", Beat(end_ns, os.getpid(), removes=True))
+        stand_in_for_keeper(gate, where)
         start = _machine(where, joined, disks or Disks(where / "root"), count + 2 * elsewhere, luns)
         await put_together(start, gate.in_force(), Tasks(), stack)
         if elsewhere and not isinstance(server, ControlPlane):  # there, a node learns of a lease when it asks
@@ -239,6 +237,13 @@ async def whole_daemon(
         await gate.open(device(0, luns))  # a daemon does some things only once
         await gate.close(device(0, luns))
         yield gate
+
+
+def stand_in_for_keeper(gate: AskingGate, where: Path) -> None:
+    """Write a deadline and a beat of the revoker that outlast the count."""
+    end_ns = boot_ns() + TTL_S * 10**9
+    gate.tables.deadline.put(0, abi.Deadline(deadline_ns=end_ns))
+    write_beat(where / "run", Beat(end_ns, os.getpid(), removes=True))
 
 
 def device(number: int, luns: bool) -> DevNum:

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Counts the Python calls of queries by the volumes of one LUN, and of the daemon's start by its exports.
 
+It also counts the rounds of a small and a large site.
+
 python -m tools.scaling.growth [SIZE ...]
 """
 
@@ -11,24 +13,39 @@ import contextlib
 import io
 import sys
 import tempfile
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Final, NamedTuple, cast
+from unittest import mock
 
 from enforcer import settings
 from enforcer.cli.main import main
 from enforcer.daemon.assembly import put_together
 from enforcer.daemon.core import Start
+from enforcer.daemon.rounds.reconcile import Reconciler
 from enforcer.daemon.tasks import Tasks
 from enforcer.kernel.abi import GuardState
+from enforcer.model.lease import Claim, Granted
+from enforcer.model.resource import ResourceId
 from tools.lab.etcd import EtcdServer
 from tools.rig import many_luns
 from tools.rig.disks import Disks
 from tools.rig.gate import AskingGate
 from tools.rig.group import map_of, place_of
 from tools.scaling import daemon
-from tools.scaling.first_uses import Work, _calls_counted, _CountingLoop, whole_daemon
+from tools.scaling.first_uses import (
+    Work,
+    _calls_counted,
+    _CountingLoop,
+    _machine,
+    device,
+    stand_in_for_keeper,
+    whole_daemon,
+)
+from tools.scaling.joining import WITHIN_S, etcd_peer, join
 
 QUERIES: Final = ("who", "who {lun}", "who vg:* --json", "who --cluster", "metrics", "status", "top --file {log}")
+SITES: Final = ((2, 5), (16, 300))  # nodes and LUNs
 
 
 class Calls(NamedTuple):
@@ -101,11 +118,55 @@ async def _start(where: Path, exports: int) -> int:
         return (await cast(_CountingLoop, asyncio.get_running_loop()).work_for(until_leased())).calls
 
 
+def rounds(url: str, where: Path, nodes: int, luns: int) -> dict[str, Work]:
+    """Count rounds on one of so many nodes. All see the LUNs, and this one holds half of them."""
+    for each in ("run", "state", "log", "policy.d"):
+        (where / each).mkdir(parents=True)
+    with (
+        asyncio.Runner(loop_factory=_CountingLoop) as runner,
+        mock.patch.object(Reconciler, "run", autospec=True) as run,
+    ):
+        return runner.run(_rounds(url, where, nodes, luns, lambda: run.call_args.args[0].once()))
+
+
+async def _rounds(url: str, where: Path, nodes: int, luns: int, once: Callable[[], Awaitable[None]]) -> dict[str, Work]:
+    loop, gate = cast(_CountingLoop, asyncio.get_running_loop()), AskingGate()
+    async with contextlib.AsyncExitStack() as stack:
+        stack.enter_context(loop.counting_requests())
+        joined = await join(url, where, stack)
+        stand_in_for_keeper(gate, where)
+        start = _machine(where, joined, Disks(where / "root"), luns, luns=True)
+        await put_together(start, gate.in_force(), Tasks(), stack)
+        mine = next(each for each in await joined.other.nodes() if each.holder.node == "node-1")
+        peers = [joined.other, *[await etcd_peer(joined, number, stack) for number in range(3, nodes + 1)]]
+        for peer in peers:
+            await peer.publish(frozenset(mine.luns), mine.policy_digest)
+
+        async def take(number: int) -> None:
+            claims = frozenset({Claim(ResourceId(many_luns.name(number)))})
+            assert isinstance(await peers[number % len(peers)].acquire(claims, {}, budget_s=WITHIN_S), Granted)
+
+        for number in range(luns - 1):
+            await (gate.open(device(number, luns=True)) if number < luns // 2 else take(number))
+        with loop.stopped():
+            for _ in range(3):
+                await once()
+            found = {"an idle round": await loop.work_for(once())}
+            await take(luns - 1)
+            found["a round after another node's grant"] = await loop.work_for(once())
+            await peers[0].publish(frozenset({*mine.luns, many_luns.name(luns)}), mine.policy_digest)
+            found["a round after another node's new LUN"] = await loop.work_for(once())
+        return found
+
+
 def _print_all(sizes: list[int]) -> None:
     with tempfile.TemporaryDirectory(prefix="enforcer-") as place, contextlib.ExitStack() as stack:
         etcd = EtcdServer(Path(place))
         stack.callback(etcd.stop)
         etcd.start()
+        for nodes, luns in SITES:
+            for what, work in rounds(etcd.url, Path(place, f"site-{nodes}"), nodes, luns).items():
+                print(f"{nodes} nodes, {luns} LUNs, {what}: {work.calls:,}, {work.requests} requests", flush=True)
         for size in sizes:
             for query, calls in queries(etcd.url, Path(place, f"volumes-{size}"), size).items():
                 print(f"2 x {size} volumes, {query}: daemon {calls.daemon:,}, command {calls.command:,}")

@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, cast
 from unittest import mock
 
 from enforcer.cluster.etcd import joining
@@ -67,6 +67,16 @@ async def _etcd(url: str, cluster: str, run_dir: Path, stack: AsyncExitStack) ->
     write_session(run_dir, await ours.open(), "", _TIERS)
     other = EtcdStore(client, cluster, _OTHER, session=lambda: theirs.facts, ttl_s=TTL_S)
     return Joined({"kind": "etcd", "cluster": cluster, "endpoints": [url], "ttl": f"{TTL_S}s"}, other)
+
+
+async def etcd_peer(joined: Joined, number: int, stack: AsyncExitStack) -> EtcdStore:
+    """Add one more node without a daemon to a cluster on etcd."""
+    client = EtcdClient(cast(list[str], joined.settings["endpoints"]), per_try_s=WITHIN_S)
+    stack.push_async_callback(client.close)
+    cluster, who = str(joined.settings["cluster"]), Holder(f"node-{number}", f"boot-{number}", f"session-{number}")
+    session = EtcdSession(client, cluster, who, ttl_s=TTL_S)
+    await session.open()
+    return EtcdStore(client, cluster, who, session=lambda: session.facts, ttl_s=TTL_S)
 
 
 async def _sanlock(hosts: SanlockHosts, cluster: str, where: Path, stack: AsyncExitStack) -> Joined:
