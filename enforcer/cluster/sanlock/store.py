@@ -374,7 +374,8 @@ class SanlockStore:
         """All records at one moment, without the lease if nobody writes."""
 
         async def look(end: float) -> Moment:
-            return await self._quiet_moment(end) or await self._queue.step(Change(lambda now: (now, now.records), end))
+            change: Change[Moment] = Change(lambda now: (now, now.records), end)
+            return await self._quiet_moment(end) or await self._queue.step(change)
 
         return await self._answer(look, budget_s)
 
