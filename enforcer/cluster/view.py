@@ -127,6 +127,9 @@ class ClusterView(Protocol):
     async def fencings(self) -> tuple[Fencing, ...]:
         """Those that are under way or confirmed. Raises StoreUnavailable if the manager does not answer."""
 
+    def recent_fencings(self) -> tuple[Fencing, ...]:
+        """Those of the manager's last answer, if it was asked a moment ago; otherwise none. It asks nothing."""
+
     async def health(self) -> Health:
         """For ``enforcer status``. Raises nothing."""
 
@@ -146,6 +149,9 @@ class NoCluster:
         return Opinion(Stance.NO_OBJECTION, "there is no cluster manager")
 
     async def fencings(self) -> tuple[Fencing, ...]:
+        return ()
+
+    def recent_fencings(self) -> tuple[Fencing, ...]:
         return ()
 
     async def health(self) -> Health:

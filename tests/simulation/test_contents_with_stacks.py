@@ -113,6 +113,9 @@ class Manager:
     async def fencings(self):
         return (*self.done,)
 
+    def recent_fencings(self):
+        return ()
+
 
 @pytest.mark.parametrize("later_s", [0, 1, 2, 3, 4])
 @pytest.mark.parametrize("is_shared", [False, True])

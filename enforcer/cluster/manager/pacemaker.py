@@ -43,6 +43,7 @@ log = logging.getLogger(__name__)
 
 ANSWER_S = 4.0  # for one program, or longer if somebody can wait longer
 _KEPT_S = 15.0  # for so long, one look serves the further requests of the same start
+_RECENT_S = 4.0  # from its beginning: for so long, the look for an opinion can also prove a fencing
 _POLL_S = 0.2
 MOST_BYTES = 16 << 20
 PLACES = "/usr/sbin:/usr/bin:/sbin:/bin"
@@ -81,6 +82,7 @@ class PacemakerView:
         self._active_groups, self._configured = active_groups, configured
         self._named = named
         self._last: Look | None = None
+        self._last_began_s = 0.0  # boot clock
         self._of_starts: dict[tuple[int, Caller], tuple[float, Look]] = {}  # by agent, with the time of the look
         self._published = PublishedUses(Attribute(PLACES))
         self._leftovers = leftover_notes.LeftoverWait(Attribute(PLACES, name=leftover_notes.NAME))
@@ -211,6 +213,12 @@ class PacemakerView:
         before, self._devices_before = self._devices_before or devices, devices
         return tuple(_judged(fencing, before, devices) for fencing in state.fencings)
 
+    def recent_fencings(self) -> tuple[Fencing, ...]:
+        if self._last is None or boot_ns() / 1e9 - self._last_began_s > _RECENT_S:
+            return ()
+        _, state, _, devices = self._last
+        return tuple(_judged(fencing, self._devices_before or devices, devices) for fencing in state.fencings)
+
     async def health(self) -> Health:
         try:
             votes, state, configuration, _ = await self._look()
@@ -246,7 +254,7 @@ class PacemakerView:
             await asyncio.wait({before})
         self._running, self._next = self._next, None  # who comes from here on shares the look after this one
         until_s, self._until_s = self._until_s, 0.0
-        clock = asyncio.get_running_loop().time
+        clock, began_s = asyncio.get_running_loop().time, boot_ns() / 1e9
         with request_clock.running(until_s - clock()):  # that of the caller who can wait longest
             fresh_until_s = clock() + ANSWER_S
             votes = await self._corosync.votes()
@@ -257,6 +265,7 @@ class PacemakerView:
         try:
             devices = read_fence_devices(configuration, self._power_agents)
             self._last = votes, read_state(state), read_configuration(configuration), devices
+            self._last_began_s = began_s
             self._configured(self._last[2].managed)
             if me := self._last[1].member(votes.node_id):
                 self._named(me.name, self._last[2].cluster)

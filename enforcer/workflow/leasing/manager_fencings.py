@@ -16,6 +16,9 @@ history as it is ``SETTLE_S`` later. A boot that was compared with the whole his
 manager silent for a moment, such as the loss of a node, must not hide the fencing that follows.
 
 On a shared store, a boot is known from its session on. A node may be fenced before a look has shown its first lease.
+
+The start that follows a fencing has just had the manager read for its opinion. That answer can prove the fencing too,
+if every boot was known before: only a boot's first look must be later than the read of the store.
 """
 
 from __future__ import annotations
@@ -109,8 +112,15 @@ class ManagerFencings:
 
     async def freed(self, blocking: Iterable[HeldLease]) -> bool:
         """True if somebody in the way turns out to have been fenced by the manager: it is worth to ask again."""
-        others = {h.lease.holder.node for h in blocking} - {self._node}
-        return bool(others) and not isinstance(self._view, NoCluster) and bool(await self.look() & others)
+        keys = {_boot_of(held) for held in blocking if held.lease.holder.node != self._node}
+        if not keys or isinstance(self._view, NoCluster):
+            return False
+        boots = [boot for key in keys if (boot := self._boots.get(key)) and not boot.over]
+        if self._looking.locked() or self._news():
+            await self._guarded_look(is_poll=False, only_news=True)
+            if any(boot.over for boot in boots):  # perhaps by the look that was under way
+                return True
+        return bool(await self.look() & {node for node, _ in keys})
 
     async def has_fenced(self, node: str) -> bool:
         """Ask the manager now, and tell whether a boot of this node that is still in the way is recorded as fenced."""
@@ -138,10 +148,12 @@ class ManagerFencings:
         """One look at nodes and fencings; the nodes about which a fencing fact was recorded. Raises nothing."""
         return await self._guarded_look(is_poll=False)
 
-    async def _guarded_look(self, *, is_poll: bool) -> frozenset[str]:
+    async def _guarded_look(self, *, is_poll: bool, only_news: bool = False) -> frozenset[str]:
         try:
             async with self._looking:
-                fenced, self._trouble = await self._look(is_poll=is_poll), ""
+                if only_news and not self._news():
+                    return frozenset()
+                fenced, self._trouble = await self._look(is_poll=is_poll, takes_news=only_news), ""
                 return fenced
         except EnforcerError as error:
             if str(error) != self._trouble:  # Pacemaker may be stopped for days
@@ -151,7 +163,12 @@ class ManagerFencings:
             log.exception("cannot check for fencings; retrying")
         return frozenset()
 
-    async def _look(self, *, is_poll: bool) -> frozenset[str]:
+    def _news(self) -> tuple[Fencing, ...]:
+        """Return the view's recent fencings if one that is done is new here, and otherwise none."""
+        recent = self._view.recent_fencings()
+        return recent if any(each.done and each not in self._history.fencings for each in recent) else ()
+
+    async def _look(self, *, is_poll: bool, takes_news: bool) -> frozenset[str]:
         seen = await look(self._store)
         holders = {_boot_of(h): h.lease.holder for h in await seen.leases() if h.lease.holder.node != self._node}
         holders |= {(each.node, each.boot_id): each for each in self._users()}
@@ -164,7 +181,8 @@ class ManagerFencings:
             del self._boots[gone]
         if not holders and not self._shared_store:
             return frozenset()
-        told = await self._fencings()  # after the boots were read, and all of them together
+        news = self._news() if takes_news and known.keys() <= self._boots.keys() else ()
+        told = news or await self._fencings()  # after the boots were read, and all of them together
         before, now = self._history, _History(told, time.monotonic(), self._settled())
         if not is_poll and self._shared_store and told != before.fencings:  # the last poll's names are too old
             self.names.learn(await seen.nodes(), known)

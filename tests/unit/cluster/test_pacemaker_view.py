@@ -133,6 +133,26 @@ HISTORY = """<fence_history>
 DEVICE = '<resources><primitive id="power" class="stonith" type="{}"/>'
 
 
+@pytest.mark.parametrize(("agent", "is_doubtful"), [("fence_ipmilan", False), ("fence_scsi", True)])
+def test_the_look_for_an_opinion_shows_its_fencings_for_a_moment(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, agent: str, is_doubtful: bool
+) -> None:
+    cluster.says("crm_mon", HEALTHY.replace("<status ", HISTORY.format(at="2026-12-18 00:34:42Z", more="")))
+    cluster.says("cibadmin", CONFIGURATION.replace("<resources>", DEVICE.format(agent)))
+    monkeypatch.setattr(pacemaker, "boot_ns", lambda: 100 * 10**9)
+
+    async def scenario() -> None:
+        view = cluster.view()
+        assert not view.recent_fencings()
+        await view.opinion(USE)
+        assert [(each.node, bool(each.doubt)) for each in view.recent_fencings()] == [("ha3", is_doubtful)]
+        monkeypatch.setattr(pacemaker, "boot_ns", lambda: 105 * 10**9)
+        assert not view.recent_fencings()
+        await view.close()
+
+    asyncio.run(scenario())
+
+
 def test_a_fencing_is_doubtful_unless_the_devices_of_then_and_of_now_turn_nodes_off(cluster: Cluster) -> None:
     """A device that is taken out of the configuration may be the one that did it."""
 

@@ -19,6 +19,7 @@ class View:
     told: tuple[Fencing, ...] | EnforcerError = ()
     asked: list[Use] = field(default_factory=list)
     name: str = "fake"
+    recent: tuple[Fencing, ...] = ()
 
     async def opinion(self, use: Use) -> Opinion:
         self.asked.append(use)
@@ -28,6 +29,9 @@ class View:
         if isinstance(self.told, EnforcerError):
             raise self.told
         return self.told
+
+    def recent_fencings(self) -> tuple[Fencing, ...]:
+        return self.recent
 
     async def quorum(self) -> Quorum:
         return Quorum.HELD

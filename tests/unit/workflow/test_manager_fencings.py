@@ -262,6 +262,48 @@ def test_only_who_is_in_the_way_is_looked_for(lab: Lab) -> None:
     asyncio.run(scenario())
 
 
+def test_the_answer_for_an_opinion_proves_a_fencing_without_another_question(lab: Lab) -> None:
+    held = HeldLease(lab.node.store.hold(B), Liveness.LIVE)
+    lab.look(0)
+    lab.now_s, lab.view.recent, lab.view.told = 60, (done(55),), StoreUnavailable("it must not be asked")
+    assert run(lab.fencings.freed((held,))) and lab.recorded == FENCED
+
+
+def test_the_manager_is_asked_if_that_answer_frees_nothing(lab: Lab) -> None:
+    held = HeldLease(lab.node.store.hold(B), Liveness.LIVE)
+    lab.look(0)
+    lab.now_s, lab.view.recent = 60, (done(55, "node-3"),)
+    lab.view.told = (*lab.view.recent, done(59))
+    assert run(lab.fencings.freed((held,))) and lab.recorded == FENCED
+
+
+def test_a_new_boot_is_never_compared_with_an_answer_from_before_it_was_seen(lab: Lab) -> None:
+    """That answer lacks the fencing of the boot before, whose time comes from a clock that is ahead."""
+    lab.look(0)
+    lab.look(50)
+    held = HeldLease(lab.node.store.hold(A, replace(OTHER, node="node-3")), Liveness.LIVE)
+    lab.now_s, lab.view.recent = 60, (done(55, "node-4"),)
+    lab.view.told = (*lab.view.recent, done(90, "node-3"))
+    assert not run(lab.fencings.freed((held,))) and lab.tried == 0
+
+
+def test_a_use_gets_the_fencing_that_a_look_under_way_records(lab: Lab) -> None:
+    held, asked = HeldLease(lab.node.store.hold(B), Liveness.LIVE), list[float]()
+    lab.look(0)
+    lab.now_s = 60
+
+    async def slowly() -> tuple[Fencing, ...]:
+        asked.append(lab.now_s)
+        await asyncio.sleep(0)
+        return (done(55),)
+
+    async def scenario() -> bool:
+        return (await asyncio.gather(lab.fencings.look(), lab.fencings.freed((held,))))[1]
+
+    lab.view.fencings = slowly
+    assert run(scenario()) and len(asked) == 1
+
+
 def test_the_note_has_the_fenced_boot_in_a_key(lab: Lab) -> None:
     notes: list[tuple[object, ...]] = []
     lab.fencings = ManagerFencings(lab.view, lab.node.store, ME.node, with_facts=lambda *note: notes.append(note))
