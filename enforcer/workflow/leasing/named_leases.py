@@ -259,16 +259,15 @@ class NamedLeases:
         """SIGTERM, and SIGKILL to what is left after a while; at once if others may have the lease. Raises OSError."""
         if not entry.named.group:
             return
-        group, kill_ns = Path(entry.named.group), boot_ns() + int(GRACE_S * 1e9)
-        if entry.lost:
-            kill_ns = 0
-        else:
+        group, kill_ns = Path(entry.named.group), boot_ns()
+        if not entry.lost:
+            kill_ns += int(GRACE_S * 1e9)
             groups.ask_to_end(group)
         while not groups.remove(group):
             if boot_ns() >= kill_ns:
                 groups.mark_lost(group)
                 groups.kill(group)
-            if boot_ns() >= kill_ns + int(KILLED_S * 1e9) and kill_ns:
+            if boot_ns() >= kill_ns + int(KILLED_S * 1e9):
                 raise TimeoutError("its command was killed, and does not end")
             await asyncio.sleep(groups.POLL_S)
 

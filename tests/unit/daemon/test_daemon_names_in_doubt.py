@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 from unittest import mock
@@ -12,11 +13,13 @@ from lab_node import ME, run, turn
 
 from enforcer.daemon.rounds.store_rebuild import StoreRebuild
 from enforcer.linux import process
+from enforcer.lost import groups
 from enforcer.lost.named import NAMED, Named, write_named
-from enforcer.model.errors import StoreStopped
+from enforcer.model.errors import EnforcerError, StoreStopped
 from enforcer.model.lease_names import resource_of
+from enforcer.workflow.leasing import named_leases
 from enforcer.workflow.leasing.lease_client import LeaseClient
-from enforcer.workflow.leasing.named_leases import NamedLeases
+from enforcer.workflow.leasing.named_leases import NamedLeases, Wish
 
 
 def restored(node, run_dir):
@@ -42,5 +45,31 @@ def test_a_lease_goes_only_if_its_process_is_known_to_have_ended(node, tmp_path,
             restored(node, tmp_path)
         await turn(50)
         assert bool(node.store.ours()) == stays
+
+    run(scenario())
+
+
+def test_a_caller_is_answered_while_the_command_of_a_lost_lease_cannot_be_killed(node, tmp_path, monkeypatch):
+    """Such a command waits for a dead disk. Its lease stays until it has ended."""
+    ended = False
+    monkeypatch.setattr(groups, "remove", lambda _: ended)
+    monkeypatch.setattr(groups, "mark_lost", lambda _: None)
+    monkeypatch.setattr(groups, "kill", lambda _: None)
+    for pause in ("KILLED_S", "GRACE_S", "AGAIN_S"):
+        monkeypatch.setattr(named_leases, pause, 0.01)
+
+    async def scenario():
+        nonlocal ended
+        token = node.store.hold(resource_of("job"), ME).token
+        write_named(tmp_path, [Named("job", token, group=str(tmp_path / "removed by the revoker"))])
+        names = restored(node, tmp_path)
+        release = asyncio.create_task(names.release("job", token, within_s=60))
+        await turn(5)
+        async with asyncio.timeout(30):
+            with pytest.raises(EnforcerError, match="its command was killed, and does not end"):
+                await names.acquire(Wish("job", mock.Mock()))
+        assert node.store.ours()
+        ended = True
+        assert await release and not node.store.ours()
 
     run(scenario())
