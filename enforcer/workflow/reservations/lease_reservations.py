@@ -87,7 +87,6 @@ class Reservations:
         self._members: dict[str, Membership] = {}
         self._evictions: dict[str, asyncio.Task[Step]] = {}
         self._untidy: set[str] = set()
-        self._counted = 0
 
     @cached_property
     def rosters(self) -> Rosters:
@@ -187,12 +186,9 @@ class Reservations:
             self._troubled(lun, self.trouble.get(lun) or IN_USE, passes=lun in self._passing)
         return True
 
-    async def take(
-        self, leases: Iterable[Lease], *, counted: int = 0, lowered: Callable[[str], None] = lambda _: None
-    ) -> Denied | None:
+    async def take(self, leases: Iterable[Lease], *, lowered: Callable[[str], None] = lambda _: None) -> Denied | None:
         """Join the LUNs of these leases, before their first use. Why they cannot be used, or None. Raises nothing.
 
-        ``counted``: files of the asker's own that ``uses`` counts as open already.
         ``lowered`` hears of each LUN whose leases promise no reservation in the store any more.
         """
         on_luns: dict[str, list[Lease]] = {}
@@ -201,14 +197,10 @@ class Reservations:
             hidden = self.trouble.get(lease.resource.lun) == HIDDEN_PATHS  # a reservation that stands would refuse it
             if lease.guarantee is Guarantee.RESERVATION or hidden or self.promised([lease.resource]):
                 on_luns.setdefault(lease.resource.lun, []).append(lease)
-        self._counted = counted
-        try:
-            for lun, ours in sorted(on_luns.items()):
-                if trouble := await self._join(self.member(lun), ours, lowered):
-                    reason = f"the storage does not reserve {ours[0].resource} for this node: {trouble}"
-                    return Denied(Standing.UNKNOWN, reason, remedy=shows(lun))
-        finally:
-            self._counted = 0
+        for lun, ours in sorted(on_luns.items()):
+            if trouble := await self._join(self.member(lun), ours, lowered):
+                reason = f"the storage does not reserve {ours[0].resource} for this node: {trouble}"
+                return Denied(Standing.UNKNOWN, reason, remedy=shows(lun))
         for lun in sorted({lease.resource.lun for lease in writing}):
             if self._bystanders is not None and self._beside.get(lun):
                 self._bystanders.spare(lun, self._beside[lun])
@@ -432,7 +424,7 @@ class Reservations:
     def _in_use(self, lun: str) -> bool:
         """A doubt is a use: a device whose LUN nobody can tell may lie on this one."""
         devices = self._devices.on_lun(lun)
-        if sum(sum(self._uses(each.dev)) for each in devices) > self._counted:
+        if sum(sum(self._uses(each.dev)) for each in devices) > 0:
             return True
         member = self.member(lun)
         lost = self._devices.lost() if member.deposed or not member.known or not member.ports.paths() else []

@@ -176,7 +176,8 @@ async def test_no_path_is_registered_while_something_could_write_by_it(world: Wo
     node.uses[node.top] = 1
     denied = await node.reservations.take(node.leases.values())
     assert denied is not None and IN_USE in denied.reason and not world.array.changes()
-    assert await node.reservations.take(node.leases.values(), counted=1) is None, "it is the asker's own file"
+    node.uses[node.top] = 0
+    assert await node.reservations.take(node.leases.values()) is None
 
 
 @everywhere
