@@ -298,7 +298,7 @@ class Area:
                 if slot[:4] == expected and _genuine(data[at : at + BLOCK], _SLOT.size):
                     found[host_id, copy] = slot[4]
             if not any((host_id, copy) in found for copy in COPIES):
-                raise self._damaged(f"both headers of host id {host_id}")
+                raise self._damaged(f"neither header of host id {host_id}")
         return geometry, found
 
     def _newest(self, fd: int, geometry: Geometry, found: Mapping[tuple[int, int], int]) -> tuple[bytes, bool]:

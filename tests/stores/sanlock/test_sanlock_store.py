@@ -282,7 +282,7 @@ def test_one_damaged_copy_harms_nobody_and_two_are_unknown_never_what_was_before
         scribble(disk, GEOMETRY.header_at(1, 0), bytes(BLOCK))
         assert await held(two) == all_of_it
         scribble(disk, GEOMETRY.header_at(1, 1), bytes(BLOCK))
-        assert "both headers of host id 1" in await unknown(two, "other")
+        assert "neither header of host id 1 can be read" in await unknown(two, "other")
         with pytest.raises(StoreUnavailable, match="damaged"):
             await two.leases()
 
