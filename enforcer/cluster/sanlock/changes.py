@@ -7,14 +7,15 @@ a step has at most one change for each LUN, or two grants of one lease could hav
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Generic, TypeVar
 
 from enforcer.cluster.sanlock.records import Records
 from enforcer.cluster.sanlock.snapshot import Moment
 from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import SET, Lease
+from enforcer.model.lease import SET, Claim, Lease
+from enforcer.model.volumes import is_change
 
 T = TypeVar("T")
 Work = Callable[[Moment], tuple[T, Records]]  # its answer, and the records that are to be from then on
@@ -35,6 +36,15 @@ class Change(Generic[T]):
     @property
     def is_served(self) -> bool:
         return self.answer is not None or self.error is not None
+
+
+def luns_of(claims: Collection[Claim]) -> frozenset[str]:
+    """Name the LUNs of a grant, or none if it needs a token of its own.
+
+    The audit log knows a hand-over only by its token, and so does the guard's table the leases of an LVM command.
+    """
+    is_alone = any(claim.handover or is_change(claim.resource) for claim in claims)
+    return frozenset(() if is_alone else (claim.resource.lun for claim in claims))
 
 
 def companions(first: Change[Any], waiting: Iterable[Change[Any]], now_s: float) -> list[Change[Any]]:

@@ -59,7 +59,7 @@ from enforcer.cluster.sanlock._lock import FIRST_PAUSE_S, STATUS, Lock, late
 from enforcer.cluster.sanlock._paths import Paths
 from enforcer.cluster.sanlock._queue import Plan, Queue
 from enforcer.cluster.sanlock.area import Image, WrongLeader
-from enforcer.cluster.sanlock.changes import Change, Work, numbered
+from enforcer.cluster.sanlock.changes import Change, Work, luns_of, numbered
 from enforcer.cluster.sanlock.client import SOCKET, HostState, SanlockDaemon, Space
 from enforcer.cluster.sanlock.records import Records
 from enforcer.cluster.sanlock.rosters import SanlockRosters
@@ -195,8 +195,7 @@ class SanlockStore:
             return Granted(now.token, new, fresh, tuple(x for x in cleans if x.resource in ruling.wanted)), after
 
         async def decide(end: float) -> Granted | Denied:
-            is_handover = any(claim.handover for claim in claims)  # the audit log knows one only by its token
-            change = Change(work, end, frozenset(() if is_handover else (claim.resource.lun for claim in claims)))
+            change = Change(work, end, luns_of(claims))
             return await self._refusal_again(claims, end) or await self._queue.step(change)
 
         try:

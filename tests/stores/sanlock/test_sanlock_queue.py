@@ -24,6 +24,7 @@ from enforcer.cluster.sanlock.store import SanlockStore
 from enforcer.model.errors import LeaseLost, StoreUnavailable
 from enforcer.model.lease import Claim, Denied, Granted, Standing
 from enforcer.model.resource import Mode, ResourceId
+from enforcer.model.volumes import METADATA, inside
 
 pytestmark = pytest.mark.thorough
 
@@ -188,5 +189,18 @@ def test_a_shared_write_that_fails_grants_nothing_and_what_it_left_gets_a_new_to
         (left,) = await two.leases("b")
         again = await must_take(one, "b")
         assert again.fresh and again.token > left.lease.token
+
+    play(sanlock_hosts, tmp_path, scenario)
+
+
+def test_the_leases_of_an_lvm_command_share_their_token_with_no_other_grant(
+    sanlock_hosts: SanlockHosts, tmp_path: Path
+) -> None:
+    """The disks of all metadata leases with one token keep each of them, and other nodes wait for that."""
+
+    async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
+        commands = (one.acquire(frozenset({Claim(inside(ResourceId(x), METADATA))}), {}, budget_s=JOIN_S) for x in "ab")
+        first, second, *mounts = await together(one, *commands, take(one, "c"), take(one, "d"))
+        assert first.token < second.token < mounts[0].token == mounts[1].token
 
     play(sanlock_hosts, tmp_path, scenario)
