@@ -62,7 +62,8 @@ def companions(first: Change[Any], waiting: Iterable[Change[Any]], now_s: float)
 
 def numbered(leases: tuple[Lease, ...], now: Moment) -> tuple[Lease, ...]:
     """Mark the leases of a grant with its place in the step, so that nobody takes two grants for one use."""
-    return tuple(replace(x, facts={**x.facts, SET: str(now.place)}) for x in leases) if now.place else leases
+    mark = {SET: str(now.place)} if now.place else {}  # a lease that gets other terms brings the mark of its last step
+    return tuple(replace(x, facts={k: v for k, v in x.facts.items() if k != SET} | mark) for x in leases)
 
 
 def judged(changes: Sequence[Change[Any]], now: Moment) -> tuple[dict[Change[Any], object], Records]:

@@ -204,3 +204,15 @@ def test_the_leases_of_an_lvm_command_share_their_token_with_no_other_grant(
         assert first.token < second.token < mounts[0].token == mounts[1].token
 
     play(sanlock_hosts, tmp_path, scenario)
+
+
+def test_a_grant_keeps_no_place_of_an_earlier_step(sanlock_hosts: SanlockHosts, tmp_path: Path) -> None:
+    async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
+        read = one.acquire(frozenset({Claim(ResourceId("a"), Mode.PR)}), {}, budget_s=JOIN_S)
+        _, before = await together(one, take(one, "first"), read)
+        (lease,) = before.leases
+        anew = one.acquire(frozenset({Claim(lease.resource)}), lease.facts, budget_s=JOIN_S)
+        again, other = await together(one, anew, take(one, "b"))
+        assert again.token == other.token and again.leases[0].use != other.leases[0].use
+
+    play(sanlock_hosts, tmp_path, scenario)
