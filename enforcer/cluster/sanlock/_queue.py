@@ -24,7 +24,7 @@ TryStep = Callable[[Plan, float, bool], Awaitable[None]]  # with the end of the 
 class Queue:
     """Callers share a look that began after they had asked. One that has failed serves nobody else.
 
-    Whoever has the turn for a step also writes the changes that wait behind it, as far as they may share one.
+    Whoever has the turn for a step also writes the changes that waited behind it by then, as far as they may share one.
     """
 
     def __init__(self, try_step: TryStep) -> None:
@@ -64,17 +64,18 @@ class Queue:
     async def _serve(self, first: Change[Any]) -> None:
         """Take a step. If it fails unwritten, the others keep their places: its reason may not hold for them."""
         answers: dict[Change[Any], object] = {}
+        asked: set[Change[Any]] = set()  # before the try began, so its lease and its read are not older than they
         alone = False
 
         def plan(now: Moment) -> tuple[Records, float]:
             nonlocal answers
-            behind = (each for each in self._waiting if each is not first and not each.is_served)
+            behind = (each for each in self._waiting if each in asked and not each.is_served)
             others = [] if alone else companions(first, behind, asyncio.get_running_loop().time())
             answers, records = judged([first, *others], now)
             return records, min(each.end_s for each in answers)
 
         for tries_left in reversed(range(TRIES)):
-            answers = {}
+            answers, asked = {}, {*self._waiting} - {first}
             try:
                 await self._try_step(plan, first.end_s, first.always_writes)
                 break

@@ -216,3 +216,28 @@ def test_a_grant_keeps_no_place_of_an_earlier_step(sanlock_hosts: SanlockHosts, 
         assert again.token == other.token and again.leases[0].use != other.leases[0].use
 
     play(sanlock_hosts, tmp_path, scenario)
+
+
+def test_a_change_shares_no_step_that_began_before_it(sanlock_hosts: SanlockHosts, tmp_path: Path) -> None:
+    """That step has read the disk and the hosts before the caller asked, and sanlock may have ended since."""
+
+    async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
+        has_read, may_answer, read = threading.Event(), threading.Event(), one._disk.read
+
+        def slow_read() -> object:
+            found = read()
+            has_read.set()
+            assert may_answer.wait(JOIN_S)
+            return found
+
+        one._disk.read = slow_read
+        first = asyncio.create_task(must_take(one, "wwn-a"))
+        assert await asyncio.to_thread(has_read.wait, JOIN_S)
+        second = asyncio.create_task(must_take(one, "wwn-b"))
+        async with asyncio.timeout(JOIN_S):
+            while len(one._queue._waiting) < 2:  # noqa: ASYNC110 - no event tells of it
+                await asyncio.sleep(0.01)
+        may_answer.set()
+        assert (await first).token < (await second).token
+
+    play(sanlock_hosts, tmp_path, scenario)
