@@ -23,6 +23,7 @@ from enforcer.cli.main import main
 from enforcer.daemon.assembly import put_together
 from enforcer.daemon.core import Start
 from enforcer.daemon.rounds.reconcile import Reconciler
+from enforcer.daemon.standby.readiness import Readiness
 from enforcer.daemon.tasks import Tasks
 from enforcer.kernel.abi import GuardState
 from enforcer.model.lease import Claim, Granted
@@ -57,7 +58,8 @@ class Calls(NamedTuple):
 
 def queries(url: str, where: Path, volumes: int) -> dict[str, Calls]:
     """Count each query on a node that holds so many volumes of a LUN. Another node holds as many."""
-    with asyncio.Runner(loop_factory=_CountingLoop) as runner:
+    # After some seconds, the check of a standby reports the made-up peer. Only a slow run would count that finding.
+    with asyncio.Runner(loop_factory=_CountingLoop) as runner, mock.patch.object(Readiness, "hear", autospec=True):
         return runner.run(_queries(url, where, volumes))
 
 
