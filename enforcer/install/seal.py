@@ -38,7 +38,7 @@ class Place(NamedTuple):
 
 def parents(path: str) -> Iterator[str]:
     """Yield the directories above an absolute path, the nearest first. pathlib is too slow for each line of fstab."""
-    while path != (above := os.path.dirname(path)):  # noqa: PTH120
+    while path != (above := os.path.dirname(path)):  # noqa: PTH120, for speed
         yield (path := above)
 
 

@@ -64,7 +64,7 @@ class Queue:
     async def _serve(self, first: Change[Any]) -> None:
         """Take a step. If it fails unwritten, the others keep their places: its reason may not hold for them."""
         answers: dict[Change[Any], object] = {}
-        asked: set[Change[Any]] = set()  # before the try began, so its lease and its read are not older than they
+        asked: set[Change[Any]] = set()  # those that waited when the try began; its read is too old for others
         alone = False
 
         def plan(now: Moment) -> tuple[Records, float]:
