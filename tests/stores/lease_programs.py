@@ -19,11 +19,10 @@ from pathlib import Path
 
 
 def daemon(file: str) -> None:
-    from lab_deadlines import Deadlines
-
     from enforcer import settings
     from enforcer.daemon.core import Start
     from enforcer.daemon.service import Service
+    from tools.rig.deadlines import Deadlines
     from tools.rig.gate import FakeGate
 
     chosen = settings.load(Path(file))

@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Daemon and keeper of one node, on a gate that is no kernel's: ``whole_node.py PLACE SANLOCK_SOCKET``.
 
-It runs with today's code, and with that of 0.3.0. It reads one JSON list a line, a question and its arguments, and
-prints the answer.
+It reads one JSON list a line, a question and its arguments, and prints the answer.
 """
 
 from __future__ import annotations
@@ -14,8 +13,6 @@ import json
 import sys
 from dataclasses import replace
 from pathlib import Path
-
-from lab_deadlines import Deadlines
 
 import enforcer
 from enforcer import settings
@@ -33,11 +30,12 @@ from enforcer.keeper import duties
 from enforcer.kernel import abi
 from enforcer.lost import single_instance
 from tools.rig import many_luns
+from tools.rig.deadlines import Deadlines
 from tools.rig.disks import Disks
 from tools.rig.gate import AskingGate
 
 ROUND_S = 0.3
-WATCH_GATE = getattr(duties.Keeper, "_watch_gate", None)
+WATCH_GATE = duties.Keeper._watch_gate
 
 
 class WholeNode:
@@ -108,10 +106,10 @@ async def main(place: Path) -> None:
     identity._BOOT_ID = place / "boot-id"
     control._uid = lambda _: 0
     reconcile.EVERY_S = looks.SWEEP_S = joining.ROUND_S = standing.ROUND_S = ROUND_S
-    # The keeper of 0.3.0 has no arguments for this. It must only renew, and leave this machine's processes alone.
+    # The keeper must only renew, and leave this machine's processes alone.
     duties.Machine = lambda me, state_dir, *_: Machine(me, state_dir, place / "root")
-    if counting := getattr(duties, "Counting", None):  # as a virtual machine, whatever runs the test
-        duties.Counting = lambda chosen, _: counting(chosen, place / "root")
+    counting = duties.Counting
+    duties.Counting = lambda chosen, _: counting(chosen, place / "root")  # as a virtual machine, whatever runs the test
     duties.Keeper._watch_daemon = duties.Keeper._watch_revoker = duties._keep_weights = lambda *_: asyncio.Future()
     duties.Keeper._watch_gate = duties._keep_weights
     node = WholeNode(place)

@@ -26,7 +26,7 @@ from tools.rig.mapper import Mapper
 
 SIZE = 16 << 20  # bytes, all of them holes at first
 SECTOR = 512
-_SG_IO = 0x2285  # not imported, because the rig also runs beside released versions
+_SG_IO = 0x2285  # include/scsi/sg.h
 _INQUIRY = 0x12
 
 

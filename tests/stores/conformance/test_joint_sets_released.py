@@ -19,7 +19,7 @@ from test_joint_sets import facts, record, refusers, sectors, shared, take, toke
 
 from enforcer.cluster.store import KeepsCleanReleases
 
-PROGRAM = Path(__file__).parents[1] / "lab_released_volume_node.py"
+PROGRAM = Path(__file__).parents[1] / "released_volume_node.py"
 
 
 @pytest.fixture(scope="module")

@@ -77,12 +77,12 @@ class Whole:
     def start(self, stack: ExitStack, code: Path = ROOT) -> None:
         with (self.place / "errors").open("a") as errors:
             self.process = subprocess.Popen(
-                [sys.executable, ROOT / "tests/stores/whole_node.py", self.place, self._sanlock],
+                [sys.executable, code / "tests/stores/whole_node.py", self.place, self._sanlock],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=errors,
                 text=True,
-                env={**os.environ, "PYTHONPATH": f"{code}:{ROOT}"},
+                env={**os.environ, "PYTHONPATH": str(code)},
             )
         stack.enter_context(self.process)
         stack.callback(self.process.kill)

@@ -21,6 +21,9 @@ import released_program_0_5
 import released_program_0_6
 
 SAMPLES = Path(__file__).parent / "samples"
+# tests/stores/whole_node.py and tools/rig/ from ``git archive ef98fbb6``. They run the releases from 0.3.0 to 0.6.0.
+_WHOLE_NODE = SAMPLES / "whole-node.tar.xz"
+_PARTS = ("enforcer/", "tools/shipped/kubernetes/", "tools/__init__.py", "tools/rig/", "tests/stores/")
 
 
 @dataclass
@@ -72,12 +75,12 @@ with_commands = pytest.mark.parametrize("version", [V0_2, *SINCE_0_3], ids=str) 
 
 
 def unpacked(version: Version, below: Path) -> Path:
-    """Unpack the code and the manifest of a version, once for each directory."""
+    """Unpack the code and the manifest of a version, and a whole node that knows its names, once for each directory."""
     place = below / f"code-{version}"
-    for archive in () if place.exists() else version.place.glob("source-*.tar.xz"):
+    for archive in () if place.exists() else (*version.place.glob("source-*.tar.xz"), _WHOLE_NODE):
         with tarfile.open(archive) as packed:
             for member in packed:
-                if member.isfile() and member.name.startswith(("enforcer/", "tools/shipped/kubernetes/")):
+                if member.isfile() and member.name.startswith(_PARTS):
                     (place / member.name).parent.mkdir(parents=True, exist_ok=True)
                     (place / member.name).write_bytes(packed.extractfile(member).read())
     return place
