@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from enforcer.cluster.store import LeaseStore
 from enforcer.model.resource import Mode, ResourceId, Resources
@@ -19,7 +19,7 @@ Tell = Callable[[Mapping[ResourceId, Held], Collection[ResourceId]], None]
 
 
 class Unpromised(OSError):
-    """The promises of some live leases are not written down, so the guard's table must not hear of those leases."""
+    """The promises of some live leases are not written down, so the guard's table must admit nothing under them."""
 
     def __init__(self, resources: Iterable[ResourceId], cause: OSError) -> None:
         super().__init__(cause.errno, cause.strerror, cause.filename)
@@ -44,19 +44,19 @@ class Ledger:
     def publish(self, needed: Iterable[ResourceId] = ()) -> None:
         """What has changed goes to the revoker first, and then to the guard. Raises OSError: it is told next time.
 
-        A lease without its promise is held back alone. That raises Unpromised only if it is among the ``needed``.
+        A lease without its promise is published as not usable, so its uses count for it, and the keeper sees them.
+        That raises Unpromised only if it is among the ``needed``.
         """
         try:
-            self._publish(self.held.changed)
+            self._publish(frozenset())
         except Unpromised as error:
-            self._publish(self.held.changed - error.resources)
-            self.held.changed |= error.resources
+            self._publish(error.resources)
             if not error.resources.isdisjoint(needed):
                 raise
 
-    def _publish(self, changed: Collection[ResourceId]) -> None:
-        held = self.held
-        self.tell(held, changed)
+    def _publish(self, unpromised: frozenset[ResourceId]) -> None:
+        held, changed = self.held, self.held.changed
+        self.tell(held, changed - unpromised)
         luns = self.others.changed | {r.lun for r in changed if self.others.meet(r)}
         # what we were granted is newer than what we had read of others
         mine = Resources(held.on(*(lun for lun in luns if self.others.on(lun))))
@@ -64,5 +64,6 @@ class Ledger:
             lun: [r for r, there in self.others.on(lun).items() if there.lease.mode is not Mode.PR and not mine.meet(r)]
             for lun in luns
         }
-        self.devices.set_grips({r: held[r].grip if r in held else None for r in changed}, others)
-        held.changed, self.others.changed = set(), set()
+        grips = {r: held[r].grip if r in held else None for r in changed}
+        self.devices.set_grips(grips | {r: replace(held[r].grip, stale=True) for r in unpromised}, others)
+        held.changed, self.others.changed = set(unpromised), set()

@@ -11,9 +11,11 @@ from unittest import mock
 import pytest
 from lab_node import A1, A2, ME, PART, PART2, SECOND, B, Node, run
 
+from enforcer.keeper.watchdog_feeding import used
 from enforcer.kernel.abi import GuardState
 from enforcer.linux import atomic_file
 from enforcer.model.lease import Guarantee
+from enforcer.storage.usage import Usage
 from enforcer.workflow.leasing.promises import Promises
 from enforcer.workflow.leasing.store_state import StoreState
 
@@ -61,3 +63,18 @@ def test_a_caller_does_not_get_it(full: Node) -> None:
     run(full.leases.refresh())
     assert "the promise of its lease cannot be written" in run(full.refused(full.there[SECOND])).reason
     assert full.state(SECOND) is GuardState.FREE
+
+
+@pytest.mark.parametrize("is_counted", [True, False])
+def test_a_use_keeps_its_adopted_lease_and_the_keeper_sees_it(full: Node, is_counted: bool) -> None:
+    """The file of the previous daemon also lacks a promise if a path or a partition has come since."""
+    full.used[SECOND] = Usage(mounted_at=["/srv"])
+    full.count(SECOND, uses=int(is_counted))
+    full.build()
+    if not is_counted:
+        full.devices.note_use(SECOND, "mounted at /srv")
+    run(full.leases.adopt())
+    for _ in range(2):
+        assert used(full.tables, cut=lambda: frozenset(full.there) - {SECOND})
+        run(full.leases.release_unused())
+        assert B in full.store.ours() and full.state(SECOND) is GuardState.FREE
