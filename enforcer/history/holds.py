@@ -82,11 +82,16 @@ def _leases_only(ordered: list[Hold]) -> Iterator[Hold]:
         if hold.end_s < math.inf:
             ended[hold.resource, hold.boot_id] = hold
         elif ended:
-            around = (ended.get((name, hold.boot_id)) for name in (hold.resource, hold.resource.partition("/")[0]))
+            around = (ended.get((name, hold.boot_id)) for name in _own_and_lun(hold))
             if lease := next((each for each in around if each and hold.sure_s <= each.end_s), None):
                 lease.sure_s = max(lease.sure_s, hold.sure_s)
                 continue
         yield hold
+
+
+def _own_and_lun(hold: Hold) -> tuple[str, str]:
+    """Name the resources whose lease a permit may stand on."""
+    return hold.resource, hold.resource.partition("/")[0]
 
 
 def _end_the_open(seen: Sightings, ordered: list[Hold], boots: Boots) -> None:
@@ -118,7 +123,7 @@ def _guess_end(seen: Sightings, hold: Hold, own_next: Hold | None) -> None:
         if (at := bisect_right(stopped, hold.sure_s)) < len(stopped):
             until_s = min(until_s, stopped[at])
     at = bisect_left(umounts, until_s)
-    if (hold.boot_id, hold.token) in seen.stranded:
+    if any((hold.boot_id, hold.token, name) in seen.stranded for name in _own_and_lun(hold)):
         hold.ended = "rebooted" if hold.ended == "rebooted" else "stranded"
     elif at and umounts[at - 1] > hold.sure_s and hold.boot_id not in seen.cut:
         hold.sure_s, hold.ended = umounts[at - 1], "unmounted"

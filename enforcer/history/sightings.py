@@ -67,8 +67,8 @@ class Sightings:
         self.calm: list[Note] = []  # a conflict is over; without a resource: a new daemon looks for them anew
         self.fenced: dict[str, Note] = {}  # by boot id
         self.cut: defaultdict[str, array[float]] = defaultdict(numbers)  # by boot id: when it has cut itself off
-        self.stranded = set[tuple[str, int]]()  # (boot id, token)
-        self.handed_over = set[tuple[str, int]]()  # the same, of leases that two nodes may have at once
+        self.stranded = set[tuple[str, int, str]]()  # (boot id, token, resource): separate uses may have one token
+        self.handed_over = set[tuple[str, int]]()  # (boot id, token) of leases that two nodes may have at once
         self.gaps: list[tuple[str, float, float, str]] = []  # node, from, to, why
         self.boots: dict[tuple[str, str], float] = {}  # (node, boot id) -> its first record
         self.first_s, self.last_s = math.inf, 0.0  # the files of one node may come in any order
@@ -122,13 +122,13 @@ class Sightings:
         for resource in resources:
             stopped[resource, line.node].append(at_s)
         if line.holder and line.source == "store":  # what the guard knows of others may be seconds old
-            self._seen(line, line.holder, at_s)
+            self._seen(line, line.holder, at_s, resources)
         if line.holder and line.effect == "would-refuse" and line.holder.node != line.node:
             self.let_through[line.holder.resource, line.node, line.holder.node].append(at_s)
 
-    def _seen(self, line: Line, holder: LineHolder, at_s: float) -> None:
-        if holder.liveness != "live":
-            self.stranded.add((holder.boot_id, holder.token))
+    def _seen(self, line: Line, holder: LineHolder, at_s: float, refused: tuple[str, ...]) -> None:
+        if holder.liveness != "live":  # a refusal names only one of the leases in its way
+            self.stranded.update((holder.boot_id, holder.token, each) for each in (holder.resource, *refused))
         key = (holder.resource, holder.node, holder.boot_id, holder.mode, line.node)
         self.spans[key].fromlist([holder.token & _TOKENS, SEEN, seconds(holder.since) or at_s, at_s])
 

@@ -170,3 +170,22 @@ def test_ready_advises_no_promotion_of_a_rule_that_enforces(tmp_path, monkeypatc
     chosen = settings.parse(f'paths.policy_dirs = ["{tmp_path}"]')
     monkeypatch.setattr(settings, "load", lambda *_, **__: chosen)
     assert ("policy promote" in enforcer("audit", "ready", "db", "--file", tmp_path / "log").out) is (mode == "audit")
+
+
+@pytest.mark.parametrize(
+    ("leased", "refused", "is_stranded"),
+    [
+        (WEB, [WEB], False),
+        (f"{DB}/p2", [f"{DB}/p2"], False),
+        (WEB, [WEB, f"{DB}/p1"], True),
+        (DB, [f"{DB}/p2"], True),
+    ],
+    ids=["another LUN", "another part", "a disk of the same use", "the whole LUN"],
+)
+def test_a_stranded_lease_says_nothing_of_another_use_with_its_token(ask, leased, refused, is_stranded):
+    holder = {"node": "a", "boot_id": "a", "token": 1, "resource": leased, "mode": "EX", "liveness": "stranded"}
+    refusal = use(20, "b", 0, refused, effect="refuse", source="store", holder=holder)
+    some = [use(0, "a", 1, [f"{DB}/p1"]), use(10, "a", 0, [f"{DB}/p1"], "umount"), refusal]
+    leases = ask(some, "timeline", DB)["luns"][0]["leases"]
+    (ended,) = (each["ended"] for each in leases if each["resource"] == f"{DB}/p1")
+    assert ended == ("stranded" if is_stranded else "unmounted")
