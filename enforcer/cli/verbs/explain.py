@@ -96,8 +96,9 @@ def _rule_place(record: Record) -> str:
     if not record.rule:
         return ""
     with contextlib.suppress(ImportError, EnforcerError, OSError):
+        from enforcer import settings
         from enforcer.policy.parse import load
 
-        rule = load().rule(record.rule)
+        rule = load(settings.load(fencing=False).paths.policy_dirs).rule(record.rule)
         return f"now at {rule.file}:{rule.line}" if rule else "which is no longer in the policy files"
     return ""

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Commands find the log and the socket where [paths] has put them."""
 
+import json
 import shutil
 import sys
 
@@ -57,3 +58,13 @@ def test_settings_that_cannot_be_read_leave_the_usual_log_and_a_warning(file, ca
 def test_hints_name_the_last_of_policy_dirs(file):
     file.write_text(f'[paths]\npolicy_dirs = ["/a", "/b"]\nrun_dir = "{file.parent}"\nstate_dir = "{file.parent}"')
     assert this_node.policy_dir() == "/b"
+
+
+def test_explain_finds_the_rule_in_policy_dirs(file, tmp_path):
+    rule = json.loads(enforcer("explain", "last", "--json").out)["rule"]
+    (tmp_path / "50-site.toml").write_text(f'[[rule]]\nid = "{rule}"\nmode = "audit"\n')
+    file.write_text(f'[paths]\nlog_dir = "{tmp_path}"\npolicy_dirs = ["{tmp_path}/policy.d"]\n')
+    (tmp_path / "policy.d").mkdir()
+    assert "no longer in the policy files" in " ".join(enforcer("explain", "last").out.split())
+    (tmp_path / "50-site.toml").rename(tmp_path / "policy.d/50-site.toml")
+    assert "now at" in enforcer("explain", "last").out
