@@ -98,16 +98,20 @@ class _Libraries:
         self._push = ctypes.CDLL("libquorum.so.5")
         self._votes_handle, self._push_handle = ctypes.c_uint64(), ctypes.c_uint64()
         nothing = (ctypes.c_void_p * 8)()
-        _call(self._votes, "votequorum_initialize", ctypes.byref(self._votes_handle), nothing)
-        # kept as long as the library may call it; whatever it raises would only be printed
-        self._notify = _Notify(lambda _handle, quorate, _ring, _count, _members: heard(bool(quorate)))
-        callbacks = (ctypes.c_void_p * 1)(ctypes.cast(self._notify, ctypes.c_void_p))
-        kind = ctypes.c_uint32()
-        _call(self._push, "quorum_initialize", ctypes.byref(self._push_handle), callbacks, ctypes.byref(kind))
-        flags = ctypes.c_uint(CS_TRACK_CURRENT | CS_TRACK_CHANGES)
-        _call(self._push, "quorum_trackstart", self._push_handle, flags)
-        fd = ctypes.c_int(-1)
-        _call(self._push, "quorum_fd_get", self._push_handle, ctypes.byref(fd))
+        with contextlib.ExitStack() as opened:
+            _call(self._votes, "votequorum_initialize", ctypes.byref(self._votes_handle), nothing)
+            opened.callback(self._votes.votequorum_finalize, self._votes_handle)
+            # kept as long as the library may call it; whatever it raises would only be printed
+            self._notify = _Notify(lambda _handle, quorate, _ring, _count, _members: heard(bool(quorate)))
+            callbacks = (ctypes.c_void_p * 1)(ctypes.cast(self._notify, ctypes.c_void_p))
+            kind = ctypes.c_uint32()
+            _call(self._push, "quorum_initialize", ctypes.byref(self._push_handle), callbacks, ctypes.byref(kind))
+            opened.callback(self._push.quorum_finalize, self._push_handle)
+            flags = ctypes.c_uint(CS_TRACK_CURRENT | CS_TRACK_CHANGES)
+            _call(self._push, "quorum_trackstart", self._push_handle, flags)
+            fd = ctypes.c_int(-1)
+            _call(self._push, "quorum_fd_get", self._push_handle, ctypes.byref(fd))
+            self._opened = opened.pop_all()
         self.fd = fd.value
 
     def votes(self) -> Votes:
@@ -126,8 +130,7 @@ class _Libraries:
 
     def close(self) -> None:
         """Both connections end."""
-        self._votes.votequorum_finalize(self._votes_handle)
-        self._push.quorum_finalize(self._push_handle)
+        self._opened.close()
 
 
 class Corosync:

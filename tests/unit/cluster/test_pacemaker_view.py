@@ -355,3 +355,26 @@ def test_without_the_libraries_it_is_unknown(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(corosync, "_Libraries", missing)
     view = PacemakerView(locate, lease_store=True)
     assert asyncio.run(view.quorum()) is Quorum.UNKNOWN
+
+
+@pytest.mark.parametrize(
+    ("fails", "closed"),
+    [
+        ("votequorum_initialize", []),
+        ("quorum_initialize", ["votequorum_finalize"]),
+        ("quorum_fd_get", ["quorum_finalize", "votequorum_finalize"]),
+    ],
+)
+def test_a_connection_that_fails_halfway_is_closed(
+    fails: str, closed: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    calls = []
+
+    class Library:
+        def __getattr__(self, name: str) -> Callable[..., int]:
+            return lambda *_: calls.append(name) or (6 if name == fails else corosync.CS_OK)
+
+    monkeypatch.setattr(corosync.ctypes, "CDLL", lambda _: Library())
+    with pytest.raises(StoreUnavailable, match="corosync is busy"):
+        asyncio.run(Corosync().votes())
+    assert calls[calls.index(fails) + 1 :] == closed
