@@ -16,19 +16,10 @@ import subprocess
 from pathlib import Path
 from typing import IO, NamedTuple
 
-from enforcer.linux import priority
+from enforcer.linux import compressors, priority
 from enforcer.linux.descriptors import memfd_create
 from enforcer.model.errors import EnforcerError
 
-_PACKERS = {
-    b"\x1f\x8b": "gzip",
-    b"\x28\xb5\x2f\xfd": "zstd",
-    b"\xfd7zXZ": "xz",
-    b"\x5d\x00\x00": "xz",
-    b"\x02\x21\x4c\x18": "lz4",
-    b"BZh": "bzip2",
-    b"\x89LZO": "lzop",
-}
 _HEADER = re.compile(rb"07070[12][0-9A-Fa-f]{104}")
 _BOOTCONFIG = b"#BOOTCONFIG\n"  # the end of settings for the kernel, which may follow the archives
 _MOST_BYTES = 4 << 20  # of a wanted file
@@ -82,11 +73,12 @@ def _section(image: Path) -> io.BufferedReader:
 
 
 def _compressed(file: io.BufferedReader, start: bytes, found: _Found) -> None:
-    program = next((name for magic, name in _PACKERS.items() if start.startswith(magic)), "")
-    if not program:
+    compressor = compressors.identify(start)
+    if compressor is None or not compressor.is_bootable:
         if _BOOTCONFIG in start + file.read(_CHUNK):
             return
         raise BadImage("its format is unknown")
+    program = compressor.program
     os.lseek(file.fileno(), file.tell() - len(start), os.SEEK_SET)
     with priority.ordinary():
         child = subprocess.Popen([program, "-dc"], stdin=file, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)

@@ -5,10 +5,10 @@ from __future__ import annotations
 
 import contextlib
 import io
-import re
 from collections.abc import Generator, Iterator
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
+from enforcer.linux.compressors import BROTLI, Compressor, identify
 from enforcer.model.errors import PrerequisiteMissing
 
 if TYPE_CHECKING:
@@ -18,33 +18,9 @@ HEAD: Final = 16  # bytes that tell the packer
 _IN, _OUT = 16 * 1024, 64 * 1024
 
 
-class Packer(NamedTuple):
-    """A format. Python unpacks it, unless ``package`` names the Debian package of a program."""
-
-    program: str
-    magic: bytes  # a regular expression
-    package: str = ""
-
-
-_PACKERS: Final = (
-    Packer("gzip", rb"\x1f\x8b"),
-    Packer("xz", rb"\xfd7zXZ\0"),
-    Packer("bzip2", rb"BZh[1-9]"),
-    Packer("lzma", rb"\x5d\0\0"),
-    Packer("zstd", rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18", "zstd"),  # pzstd begins with a skippable frame
-    Packer("lz4", rb"\x04\x22\x4d\x18|\x02\x21\x4c\x18", "lz4"),
-    Packer("lzip", rb"LZIP", "lzip"),
-    Packer("lzop", rb"\x89LZO\0", "lzop"),
-    Packer("bzip3", rb"BZ3v1", "bzip3"),
-    Packer("gzip", rb"\x1f\x9d|PK\x03\x04", "gzip"),  # compress(1) and zip(1)
-)
-_BROTLI: Final = Packer("brotli", b"", "brotli")  # it has no magic number
-
-
-def packer_of(head: bytes, name: str = "") -> Packer | None:
+def packer_of(head: bytes, name: str = "") -> Compressor | None:
     """The packer of a file that begins with ``head``; None if it is not packed."""
-    found = next((each for each in _PACKERS if re.match(each.magic, head)), None)
-    return found or (_BROTLI if name.endswith(".br") and head and not head.startswith(b'{"') else None)
+    return identify(head) or (BROTLI if name.endswith(".br") and head and not head.startswith(b'{"') else None)
 
 
 def unpacked(raw: io.BufferedReader, name: str) -> io.BufferedReader:
@@ -85,28 +61,28 @@ def _chunks(raw: io.BufferedReader, name: str) -> Generator[bytes, None, None]:
         yield from iter(raw.read1, b"")
 
 
-def _by_python(packer: Packer, data: bytes, raw: io.BufferedReader) -> Generator[bytes, None, bytes]:
+def _by_python(packer: Compressor, data: bytes, raw: io.BufferedReader) -> Generator[bytes, None, bytes]:
     """Unpack one stream, and return the bytes that were read beyond its end."""
     import bz2
     import lzma
     import zlib
 
     makers: dict[str, Any] = {"gzip": lambda: zlib.decompressobj(31), "bzip2": bz2.BZ2Decompressor}
-    state = makers.get(packer.program, lzma.LZMADecompressor)()
+    state = makers.get(packer.name, lzma.LZMADecompressor)()
     while True:
         try:
             chunk = state.decompress(data, _OUT)
         except (OSError, lzma.LZMAError, zlib.error) as error:
-            raise EOFError(f"its {packer.program} data is damaged ({error})") from error
+            raise EOFError(f"its {packer.name} data is damaged ({error})") from error
         yield chunk
         if state.eof:
             return bytes(state.unused_data)
         data = getattr(state, "unconsumed_tail", b"")
         if not (chunk or data or (data := raw.read1(_IN))):
-            raise EOFError(f"its {packer.program} data is cut off")
+            raise EOFError(f"its {packer.name} data is cut off")
 
 
-def _by_program(packer: Packer, head: bytes, raw: io.BufferedReader, name: str) -> Iterator[bytes]:
+def _by_program(packer: Compressor, head: bytes, raw: io.BufferedReader, name: str) -> Iterator[bytes]:
     import os
     import subprocess
     import threading

@@ -96,7 +96,7 @@ def test_the_last_archive_of_an_image_wins_whether_it_is_compressed_or_not(place
     assert read(place, image) == every
 
 
-@pytest.mark.parametrize("packer", ["cat", "zstd", "lz4 -l", "xz -0 --format=lzma"])
+@pytest.mark.parametrize("packer", ["cat", "zstd", "lz4 -l", "lzop", "xz -0 --format=lzma"])
 def test_an_image_of_the_real_tools_is_read_also_with_a_boot_configuration(tmp_path, packer):
     if not all(map(shutil.which, ("cpio", packer.split()[0]))):
         pytest.skip(f"cpio or {packer} is not installed")
@@ -123,6 +123,14 @@ def test_an_image_that_is_cut_never_passes_for_one_with_fewer_files(place, pack,
 def test_garbage_is_a_bad_image(place, start, rest):
     with pytest.raises(BadImage):
         read(place, start + rest)
+
+
+@pytest.mark.parametrize("packer", ["lz4", "lzip", "pzstd"])
+def test_a_format_that_only_logs_may_have_makes_a_bad_image(place, packer):
+    if not shutil.which(packer):
+        pytest.skip(f"{packer} is not installed")
+    with pytest.raises(BadImage, match="its format is unknown"):
+        read(place, subprocess.check_output([packer, "-c"], input=archive({"etc/a": b"one"})))
 
 
 def test_a_directory_is_no_file_and_a_missing_unpacker_makes_a_bad_image(place, monkeypatch):
