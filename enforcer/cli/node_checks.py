@@ -163,7 +163,8 @@ def machine_identity(root: Path = Path("/")) -> Check:
 
 def kubelet_checks(chosen: Settings, root: Path = Path("/")) -> list[Check]:
     """Check that this node has its credential's name, and that the kubelet's unit waits for the gate."""
-    from enforcer.install.kubernetes import certificate, files, kubelet
+    from enforcer.cluster._certificates import identity
+    from enforcer.install.kubernetes import files, kubelet
 
     def known_as() -> str:
         if not chosen.store.cert:
@@ -171,7 +172,7 @@ def kubelet_checks(chosen: Settings, root: Path = Path("/")) -> list[Check]:
 
             return asyncio.run(api.identity(chosen.store))[0]
         try:
-            return certificate.identity(Path(chosen.store.cert).read_bytes())[0]
+            return identity(Path(chosen.store.cert).read_bytes())[0]
         except ValueError:
             raise EnforcerError(f"{chosen.store.cert} holds no certificate") from None
 

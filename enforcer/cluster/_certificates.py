@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Reads the dates of certificates, and finds those that expire soon."""
+"""Reads the dates and the subject of certificates, and finds those that expire soon.
+
+The ssl module decodes only a peer's certificate, and only after a successful handshake.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +11,7 @@ import contextlib
 import re
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
+from itertools import islice
 from pathlib import Path
 
 from enforcer.model.findings import Finding, finding
@@ -15,6 +19,8 @@ from enforcer.settings import Store
 
 Validity = tuple[datetime, datetime]
 _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----([^-]*)-----END CERTIFICATE-----")
+_VERSION, _UTC_TIME = 0xA0, 0x17  # tags of DER
+_COMMON_NAME, _ORGANIZATION = b"\x55\x04\x03", b"\x55\x04\x0a"  # 2.5.4.3 and 2.5.4.10
 _NOTICE = timedelta(days=30)
 _MOST_BYTES = 1 << 20
 # The kubelet renews this file by itself, after 70 to 90 % of its life (jitteryDuration in client-go).
@@ -62,33 +68,55 @@ def of_chain(pem: bytes) -> Validity | None:
 
 def _all(pem: bytes) -> Iterator[Validity]:
     for text in _PEM.findall(pem):
-        with contextlib.suppress(ValueError, IndexError):
+        with contextlib.suppress(ValueError):
             yield validity(binascii.a2b_base64(text))
 
 
 def validity(der: bytes) -> Validity:
-    """notBefore and notAfter of a certificate (RFC 5280, 4.1). Raises ValueError, IndexError.
+    """Return notBefore and notAfter of a certificate. Raises ValueError."""
+    dates, _ = _validity_and_subject(der)
+    begin, end = (_time(tag, text) for tag, text in _elements(dates))
+    return begin, end
 
-    The ssl module tells them of a peer's certificate only, and only after a handshake that went well.
+
+def identity(pem: bytes) -> tuple[str, list[str]]:
+    """Return the common name and the organizations of the first certificate. Raises ValueError.
+
+    Kubernetes takes them for the user and the groups.
     """
+    if not (found := _PEM.search(pem)):
+        raise ValueError("no certificate")
+    _, subject = _validity_and_subject(binascii.a2b_base64(found[1]))
+    names = [_elements(name) for _, several in _elements(subject) for _, name in _elements(several)]
+    values = [(kind, value) for (_, kind), (_, value) in names]
+    users = [value.decode() for kind, value in values if kind == _COMMON_NAME]
+    return users[-1] if users else "", [value.decode() for kind, value in values if kind == _ORGANIZATION]
 
-    def element(at: int) -> tuple[int, int, int]:
-        tag, length, at = der[at], der[at + 1], at + 2
+
+def _validity_and_subject(der: bytes) -> tuple[bytes, bytes]:
+    """Return the contents of these two fields of a certificate (RFC 5280, 4.1). Raises ValueError."""
+    for _ in ("Certificate", "TBSCertificate"):
+        ((_, der),) = islice(_elements(der), 1)
+    fields = (content for tag, content in _elements(der) if tag != _VERSION)  # the version may be absent
+    dates, subject = islice(fields, 3, 5)  # after serialNumber, signature and issuer
+    return dates, subject
+
+
+def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the tag and the content of each element in a row of them. Raises ValueError."""
+    at = 0
+    while at < len(der):
+        (tag, length), at = der[at : at + 2], at + 2
         if length & 0x80:
             size = length & 0x7F
             length, at = int.from_bytes(der[at : at + size], "big"), at + size
-        return tag, at, at + length
+        if at + length > len(der):
+            raise ValueError("a certificate that ends too soon")
+        yield tag, der[at : at + length]
+        at += length
 
-    _, at, _ = element(0)  # Certificate
-    _, at, _ = element(at)  # TBSCertificate
-    tag, _, _ = element(at)
-    skipped = 4 if tag == 0xA0 else 3  # version (may be absent), serialNumber, signature, issuer
-    for _ in range(skipped):
-        _, _, at = element(at)
-    _, at, _ = element(at)  # Validity
-    moments = []
-    for _ in range(2):
-        tag, begin, at = element(at)
-        form = {0x17: "%y%m%d%H%M%SZ", 0x18: "%Y%m%d%H%M%SZ"}[tag] if tag in (0x17, 0x18) else ""
-        moments.append(datetime.strptime(der[begin:at].decode("ascii"), form).replace(tzinfo=UTC))
-    return moments[0], moments[1]
+
+def _time(tag: int, text: bytes) -> datetime:
+    if tag == _UTC_TIME:  # its years are 1950 to 2049, unlike those of strptime's %y
+        text = (b"19" if text >= b"50" else b"20") + text
+    return datetime.strptime(text.decode("ascii"), "%Y%m%d%H%M%SZ").replace(tzinfo=UTC)

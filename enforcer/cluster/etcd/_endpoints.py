@@ -56,7 +56,7 @@ async def _probe(store: Store, url: str) -> Probe:
         return Probe(str(error) or type(error).__name__)
     if status not in _ANSWERS:
         return Probe(f"HTTP status {status}{', so it may not be a client URL' if status == 404 else ''}")
-    with contextlib.suppress(ValueError, IndexError):
+    with contextlib.suppress(ValueError):
         return Probe("", validity(der))
     return Probe()
 

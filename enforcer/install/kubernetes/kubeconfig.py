@@ -16,8 +16,9 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from shlex import quote
 
+from enforcer.cluster import _certificates
 from enforcer.cluster.kubernetes.exec_plugin import TOKEN
-from enforcer.install.kubernetes import certificate, plugin
+from enforcer.install.kubernetes import plugin
 from enforcer.model.errors import BadConfiguration, PrerequisiteMissing
 
 MOST_BYTES = 1 << 20
@@ -185,7 +186,7 @@ def _without_proof(file: Path, user: Table) -> BadConfiguration:
 
 def _node(file: Path, cert: Pem) -> str:
     try:
-        user, groups = certificate.identity(cert if isinstance(cert, bytes) else _content(cert)[0])
+        user, groups = _certificates.identity(cert if isinstance(cert, bytes) else _content(cert)[0])
     except ValueError:
         what = cert if isinstance(cert, Path) else f"client-certificate-data in {file}"
         raise BadConfiguration(f"{what} holds no certificate", hint=_KUBELETS) from None

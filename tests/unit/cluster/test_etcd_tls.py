@@ -18,3 +18,9 @@ def test_the_dates_of_certificates_are_read(tmp_path: Path) -> None:
         leaf = trustme.CA().issue_cert("a.example", not_before=begin, not_after=end)
         der = ssl.PEM_cert_to_DER_cert(leaf.cert_chain_pems[0].bytes().decode())
         assert validity(der) == (begin, end), "UTCTime, and GeneralizedTime from 2050 on"
+
+
+def test_a_year_of_two_digits_lies_between_1950_and_2049() -> None:
+    span = datetime(1950, 1, 1, tzinfo=UTC), datetime(2049, 12, 31, tzinfo=UTC)
+    leaf = trustme.CA().issue_cert("a.example", not_before=span[0], not_after=span[1])
+    assert validity(ssl.PEM_cert_to_DER_cert(leaf.cert_chain_pems[0].bytes().decode())) == span

@@ -23,7 +23,8 @@ from lab_machine import C, three_luns
 
 from enforcer import settings
 from enforcer.cli import kubernetes, node_checks, starting
-from enforcer.install.kubernetes import certificate, files, kubeconfig, kubelet
+from enforcer.cluster import _certificates
+from enforcer.install.kubernetes import files, kubeconfig, kubelet
 from enforcer.linux import atomic_file
 from enforcer.lost.named import Named, write_named
 from enforcer.model.errors import EnforcerError, Exit
@@ -421,14 +422,14 @@ def test_a_wrong_command_is_refused_with_a_remedy(words: str, code: int, monkeyp
 
 @given(st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=16))
 def test_the_name_in_a_certificate_is_read_as_it_was_written(user: str) -> None:
-    assert certificate.identity(identity(user, "g")) == (user, ["g"])
+    assert _certificates.identity(identity(user, "g")) == (user, ["g"])
 
 
 @given(st.integers(0, 400), st.binary(max_size=3), st.integers(0, 3))
 def test_a_damaged_certificate_gives_a_name_or_a_value_error(at: int, new: bytes, gone: int) -> None:
     der = ssl.PEM_cert_to_DER_cert(NODE_1[: NODE_1.index(b"-----END CERTIFICATE-----") + 25].decode())
     with contextlib.suppress(ValueError):
-        certificate.identity(ssl.DER_cert_to_PEM_cert(der[:at] + new + der[at + gone :]).encode())
+        _certificates.identity(ssl.DER_cert_to_PEM_cert(der[:at] + new + der[at + gone :]).encode())
 
 
 VALUES = st.recursive(
