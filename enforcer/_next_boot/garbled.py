@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from enforcer._next_boot import tables
+from enforcer.linux import fstab
 from enforcer.model import _pasted
 from enforcer.policy.match import ON_A_DEVICE
 
@@ -50,7 +51,7 @@ def read(root: Path) -> Iterator[Garbled]:
 
 
 def _mistakes(text: str, root: Path, *, crypttab: bool) -> Iterator[str]:
-    words = re.findall(r"[^ \t\r]+" if crypttab else r"[^ \t]+", text.removesuffix("\r"))
+    words = fstab.split_fields(text.replace("\r", " ") if crypttab else text)
     fields = [*takewhile(lambda field: not field.startswith("#"), words)][: 4 if crypttab else 6]
     has_shape = (_CRYPTTAB_SHAPE if crypttab else _FSTAB_SHAPE).match(" ".join(fields))
     for at, field in enumerate(fields):

@@ -15,13 +15,14 @@ from enum import IntEnum
 from pathlib import Path
 from typing import NamedTuple
 
+from enforcer.linux import fstab
+
 OPTION = "x-enforcer"
-FSTAB = Path("/etc/fstab")
+FSTAB = fstab.FILE
 CRYPTTAB = Path("/etc/crypttab")
 _REQUIRES = "x-systemd.requires="
 PREPARE = "enforcer-prepare@"
-_TAGS = {"UUID": "by-uuid", "LABEL": "by-label", "PARTUUID": "by-partuuid", "PARTLABEL": "by-partlabel"}
-_ESCAPES = {"\\040": " ", "\\011": "\t", "\\012": "\n", "\\134": "\\", "\\\\": "\\"}  # getmntent(3)
+_TAGS = ("UUID", "LABEL", "PARTUUID", "PARTLABEL")  # those that systemd knows
 # The daemon or basic.target needs these, so their filesystems cannot wait for the network.
 _NEEDED_EARLY = ("/usr", "/etc/enforcer", "/var/lib/enforcer", "/var/log/enforcer", "/var/tmp", "/tmp")
 _NEEDED_BY_SYSINIT = ("/var/log/journal", "/var/lib/systemd")
@@ -114,7 +115,7 @@ class Line(NamedTuple):
     @property
     def disk(self) -> str:
         """The path of the block device, or "". It also covers ``ID=``, which only mount(8) knows."""
-        return _device(self.source, {**_TAGS, "ID": "by-id"})
+        return _device(self.source, fstab.TAGS)
 
     @property
     def client(self) -> str:
@@ -161,13 +162,13 @@ def _plain_name(name: str) -> str:
     return _simple(name) if name.startswith("/") else name
 
 
-def _device(source: str, tags: dict[str, str] = _TAGS) -> str:
+def _device(source: str, tags: tuple[str, ...] = _TAGS) -> str:
     tag, _, value = source.partition("=")
     if tag not in tags:
         return source if source.startswith("/dev/") else ""
     if len(value) > 1 and value[0] == value[-1] and value[0] in "\"'":
         value = value[1:-1]
-    return f"/dev/disk/{tags[tag]}/" + re.sub(r"[^0-9A-Za-z#+\-.:=@_\x80-\ud7ff\ue000-\U0010ffff]", _hex, value)
+    return fstab.tag_link(tag, value)
 
 
 def _hex(match: re.Match[str]) -> str:
@@ -190,14 +191,7 @@ def unit_name(path: str) -> str:
 
 def parse(data: bytes, resolve: Callable[[str], str] = os.path.realpath) -> Iterator[Line]:
     """Yield the lines in their order. Any bytes may be given. ``resolve`` follows the links in a mount point."""
-    for number, text in enumerate(os.fsdecode(data).split("\n"), 1):
-        fields = tuple(re.findall(r"[^ \t]+", text.partition("\0")[0].removesuffix("\r")))
-        if len(fields) < 2 or fields[0].startswith("#"):
-            continue
-        source, target, fstype, options, _, passno = (
-            re.sub(r"\\(040|011|012|134|\\)", lambda match: _ESCAPES[match[0]], field)
-            for field in (*fields, "", "", "", "")[:6]
-        )
+    for number, fields, (source, target, fstype, options, _, passno) in fstab.parse_as_systemd(data):
         # systemd names the unit after the place that a link leads to. A look at a server's directory may hang.
         if target.startswith("/"):
             remote = ":/" in source or source.startswith("//") or fstype.startswith("fuse")

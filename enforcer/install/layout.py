@@ -32,6 +32,7 @@ _POLICY = _PACKAGE / "policy/shipped" if _IN_WHEEL.is_dir() else _SOURCES / "pol
 KUBERNETES_POLICY = _POLICY / "70-kubernetes.toml.example"  # only "setup --kubernetes" installs it
 # These run before the package may be mounted.
 _COPIED = (
+    *("linux/mountinfo.py", "linux/fstab.py"),
     *("install/home_units.py", "_next_boot/homes.py"),
     *("install/generator.py", "install/drop_ins.py", "install/ungated.py", "install/mount_points.py"),
     *("install/crash_kernel.py", "_next_boot/tables.py", "_next_boot/note.py", "_next_boot/units.py"),

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Reads fstab(5) as mount(8) does (mnt_parse_table_line in libmount).
+"""Parses fstab(5). It is part of the generator's early copy (see ``install/generator.py``).
 
+mount(8) and systemd split a line alike, but differ in escapes and in the lines that they skip. ``parse`` follows
+mount(8) (mnt_parse_table_line in libmount), and ``parse_as_systemd`` follows getmntent(3).
 Names are decoded as file names are, so ``os.fsencode`` gives their bytes back.
 """
 
@@ -8,6 +10,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -16,8 +19,9 @@ from enforcer.linux.mountinfo import unescape
 FILE = Path("/etc/fstab")
 TAGS = ("UUID", "LABEL", "PARTUUID", "PARTLABEL", "ID")
 
-_FIELD = re.compile(rb"[^ \t]+")
-_NUMBER = re.compile(rb"[+-]?[0-9]+")
+_FIELD = re.compile(r"[^ \t]+")
+_NUMBER = re.compile(r"[+-]?[0-9]+")
+_GETMNTENT_ESCAPES = {"\\040": " ", "\\011": "\t", "\\012": "\n", "\\134": "\\", "\\\\": "\\"}
 _OPTION = re.compile(r'(?:"[^"]*"?|[^,"])+')  # a comma between quotes belongs to the value
 _NOT_IN_LINKS = re.compile(r"[^A-Za-z0-9#+\-.:=@_\x80-\ud7ff\ue000-\U0010ffff]")  # blkid_encode_string
 
@@ -99,11 +103,10 @@ def read(path: Path | None = None) -> Table:
 def parse(data: bytes, file: str = str(FILE)) -> Table:
     """Parse the content of a file. A bad line does not hide the others."""
     entries, bad_lines = [], []
-    for number, line in enumerate(data.split(b"\n"), 1):
-        fields = _FIELD.findall(line.removesuffix(b"\r"))
-        if b"\0" in line:
+    for number, fields, has_zero_byte in _rows(data):
+        if has_zero_byte:
             bad_lines.append(BadLine(file, number, "it holds a zero byte; remove that"))
-        elif not fields or fields[0].startswith(b"#"):
+        elif not fields:
             continue
         elif len(fields) < 3:
             bad_lines.append(BadLine(file, number, "write at least a source, a mount point and a type"))
@@ -116,6 +119,26 @@ def parse(data: bytes, file: str = str(FILE)) -> Table:
     return Table(tuple(entries), tuple(bad_lines))
 
 
+def parse_as_systemd(data: bytes) -> Iterator[tuple[int, tuple[str, ...], list[str]]]:
+    """Yield the number of each line that systemd accepts, its fields as written, and six unescaped fields."""
+    for number, fields, _ in _rows(data):
+        if len(fields) >= 2:
+            yield number, fields, [_text_of_getmntent(field) for field in (*fields, "", "", "", "")[:6]]
+
+
+def split_fields(line: str) -> tuple[str, ...]:
+    """Split one line into its fields, as they are written."""
+    return tuple(_FIELD.findall(line.removesuffix("\r")))
+
+
+def _rows(data: bytes) -> Iterator[tuple[int, tuple[str, ...], bool]]:
+    """Yield each line's number, its fields up to a zero byte, and whether it has one. A comment has no fields."""
+    for number, line in enumerate(os.fsdecode(data).split("\n"), 1):
+        text, zero_byte, _ = line.partition("\0")
+        fields = split_fields(text)
+        yield number, () if fields and fields[0].startswith("#") else fields, bool(zero_byte)
+
+
 def tag(source: str) -> tuple[str, str] | None:
     """Name and value of a source such as ``LABEL="my disk"``, or None (blkid_parse_tag_string)."""
     name, _, value = source.partition("=")
@@ -126,15 +149,22 @@ def tag(source: str) -> tuple[str, str] | None:
 
 def link(source: str) -> str | None:
     """The link that udev makes for a tag, or None if ``source`` is no tag."""
-    if not (found := tag(source)):
-        return None
-    name = _NOT_IN_LINKS.sub(lambda match: f"\\x{ord(match[0]) & 0xFF:02x}", found[1])
-    return f"/dev/disk/by-{found[0].lower()}/{name}"
+    return tag_link(*found) if (found := tag(source)) else None
 
 
-def _text(field: bytes) -> str:
-    return os.fsdecode(unescape(field).partition(b"\0")[0])  # \000 ends a string of C
+def tag_link(name: str, value: str) -> str:
+    """Return the link that udev makes for a tag's name and its unquoted value."""
+    encoded = _NOT_IN_LINKS.sub(lambda match: f"\\x{ord(match[0]) & 0xFF:02x}", value)
+    return f"/dev/disk/by-{name.lower()}/{encoded}"
 
 
-def _number(field: bytes) -> int:
+def _text(field: str) -> str:
+    return os.fsdecode(unescape(os.fsencode(field)).partition(b"\0")[0])  # \000 ends a string of C
+
+
+def _text_of_getmntent(field: str) -> str:
+    return re.sub(r"\\(040|011|012|134|\\)", lambda match: _GETMNTENT_ESCAPES[match[0]], field)
+
+
+def _number(field: str) -> int:
     return int(field[:20])  # int() refuses thousands of digits

@@ -81,3 +81,12 @@ def test_a_name_is_a_mount_point_before_it_is_a_source_and_links_are_followed(tm
     table = fstab.parse(b"/srv/b /srv/a none bind\n/dev/sdb /srv/b/ xfs\nLABEL='c' /srv/c xfs\n/dev/sdd none swap")
     names = ("/srv/b", "/dev/sdb", "LABEL=c", "/dev/disk/by-label/c", f"{tmp_path}/link", "/dev/sdd")
     assert [getattr(table.find(name), "line", 0) for name in names] == [2, 2, 3, 3, 3, 0]
+
+
+def test_mount_and_systemd_each_keep_their_own_escapes_and_bad_lines():
+    data = b"/dev/a /b\\\\c\\101\\040d xfs\r\n/dev/two /fields\n/dev/e /f xfs\0ro\n  # a comment\nalone\n"
+    table = fstab.parse(data)
+    assert [each.target for each in table.entries] == ["/b\\\\cA d"]
+    assert [each.line for each in table.bad_lines] == [2, 3, 5]
+    found = {number: values[1:3] for number, _, values in fstab.parse_as_systemd(data)}
+    assert found == {1: ["/b\\c\\101 d", "xfs"], 2: ["/fields", ""], 3: ["/f", "xfs"]}
