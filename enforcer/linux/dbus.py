@@ -2,6 +2,7 @@
 """A client of D-Bus that calls methods whose arguments are strings and lists of strings.
 
 The format is that of the D-Bus Specification, "Message Protocol" and "Authentication Protocol".
+Unlike jeepney, it can connect to systemd's own socket, without a bus daemon.
 """
 
 from __future__ import annotations
