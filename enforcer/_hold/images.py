@@ -181,7 +181,7 @@ class Standard:
             return "rebuild this unified kernel image with the tool that has made it"
         if contents.tool is None or not self._is_installed(contents.tool) or not self.command(image, contents, Path()):
             return _OWN_TOOL
-        is_barred = variables(text_of(self._root / _UPDATE_SETTINGS)).get("update_initramfs") == "no"
+        is_barred = variables(self._root / _UPDATE_SETTINGS).get("update_initramfs") == "no"
         if is_barred and contents.tool is Tool.INITRAMFS_TOOLS and image.use is not Use.KDUMP:
             return f"/{_UPDATE_SETTINGS} forbids updates; to rebuild it all the same, run: {COMMAND}"
         return ""

@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
 MOST_LINE: Final = 4 * 1024 * 1024  # a longer line is damage: no record comes near it
-MARK: Final = b"\xef\xbb\xbf"  # a byte-order mark, as editors of Windows put it before the first line
 _UTF_16: Final = (b"\xff\xfe{\0", b"\xfe\xff\0{")  # what PowerShell's ">" makes of a log begins so
 _BUFFER: Final = 64 * 1024
 STDIN: Final = Path("/dev/stdin")

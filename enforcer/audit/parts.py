@@ -8,6 +8,7 @@ another file, and silence about it would read as "nothing was refused".
 from __future__ import annotations
 
 import os
+from codecs import BOM_UTF8
 from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -16,7 +17,7 @@ from pathlib import Path
 from typing import BinaryIO, ClassVar
 
 from enforcer.audit.backwards import lines_backwards
-from enforcer.audit.log_file import MARK, MOST_LINE, Damaged, cannot_read, is_plain, lines, next_line, opened
+from enforcer.audit.log_file import MOST_LINE, Damaged, cannot_read, is_plain, lines, next_line, opened
 from enforcer.audit.plain_lines import plain_record
 from enforcer.audit.view import Record
 from enforcer.audit.wanted import Wanted
@@ -130,7 +131,7 @@ def _torn(text: bytes) -> bool:
     """Whether it may be the beginning of a record, and not a whole one of something else."""
     if text.endswith(b"\n") or Record.parse(text) is not None:
         return False
-    begun = text.removeprefix(MARK)
+    begun = text.removeprefix(BOM_UTF8)
     return begun[: len(_BEGINS)] == _BEGINS[: len(begun)]
 
 

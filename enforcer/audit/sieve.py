@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from codecs import BOM_UTF8
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import datetime
@@ -11,7 +12,7 @@ from typing import Any
 
 from enforcer.audit.before import Before
 from enforcer.audit.decoding import late_decoder
-from enforcer.audit.log_file import MARK, line_at
+from enforcer.audit.log_file import line_at
 from enforcer.audit.once import Once, Runs
 from enforcer.audit.unread import Unread, meets
 from enforcer.audit.view import SCHEMA, Record
@@ -73,7 +74,7 @@ class Sieve:
             goes_on = any(self._runs.goes_on(first.node, first.seq - lacks) for lacks in (0, end.count))
             spot = end if goes_on else spot
         for at, (raw, head) in enumerate(zip(texts, found, strict=True), line):
-            text = raw.removesuffix(b"\r").removeprefix(MARK)
+            text = raw.removesuffix(b"\r").removeprefix(BOM_UTF8)
             if head and head.seq > 0 and 0 < head.schema <= SCHEMA and head.prev is not None:
                 self.records += 1
                 if spot:

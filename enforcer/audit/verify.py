@@ -11,12 +11,12 @@ Every line has to be hashed and parsed, since a damaged one shows only so. Of wh
 from __future__ import annotations
 
 import json
+from codecs import BOM_UTF8
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from enforcer.audit.before import Before
 from enforcer.audit.chain import digest
-from enforcer.audit.log_file import MARK
 from enforcer.audit.loose import number as whole
 from enforcer.audit.loose import text as shown
 from enforcer.audit.once import Once
@@ -85,7 +85,7 @@ class Chains:
         for number, text in enumerate(lines, 1):
             torn = not text.endswith(b"\n")
             if number == 1:
-                text = text.removeprefix(MARK)
+                text = text.removeprefix(BOM_UTF8)
                 ending = b"\r\n" if text.endswith(b"\r\n") else ending
             line = text.removesuffix(ending).removesuffix(b"\n")
             record, here = _parsed(line), digest(line)

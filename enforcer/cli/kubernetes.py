@@ -302,7 +302,8 @@ def _read_kubeconfig(file: Path, environment: Mapping[str, str]) -> kubeconfig.A
     try:
         return kubeconfig.read(file, environment)
     except EnforcerError as error:
-        if found := _pasted.outside_comments((read_bytes(str(file), []) or b"").decode("utf-8", "surrogateescape")):
+        text = (read_bytes(str(file), []) or b"").decode("utf-8-sig", "surrogateescape")
+        if found := _pasted.outside_comments(text):
             line, odd = found
             error.args = (f"{error}; {file}:{line} has {_pasted.named(odd)}",)
             error.hint = f"{_pasted.remedy(odd)}; if it is meant, {error.hint}"

@@ -84,14 +84,14 @@ class _System:
             raise kernel_line.Unclear(f"rEFInd takes the options from {top / _REFIND}")
         if line_in(top / "etc/kernel/proxmox-boot-uuids"):
             return self._proxmox()
-        suse = distribution.variables(text_of(top / "etc/sysconfig/bootloader")).get("LOADER_TYPE")
+        suse = distribution.variables(top / "etc/sysconfig/bootloader").get("LOADER_TYPE")
         if self._has("sdbootutil") and (suse in ("systemd-boot", "grub2-bls") or self._by_systemd_boot()):
             # Old snapshots keep their entries, so not all of them change.
             done = any(has_bpf(line_in(entry, "options")) for entry in self._entries())
             return self._by_cmdline("sdbootutil", ["sdbootutil update-all-entries"], done=done)
         if self._by_systemd_boot():
             return self._systemd_boot()
-        by_entries = distribution.variables(text_of(top / "etc/default/grub")).get("GRUB_ENABLE_BLSCFG")
+        by_entries = distribution.variables(top / "etc/default/grub").get("GRUB_ENABLE_BLSCFG")
         if self._has("grubby") and by_entries != "false":
             return self._grubby()
         if by_entries == "true" and distribution.read(top).family == "fedora":  # grub2-mkconfig would not reach them

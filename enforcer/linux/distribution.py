@@ -82,23 +82,23 @@ class Distribution:
         }.get(self.codename, f"apt install {image}")
 
 
-def text_of(path: Path) -> str:
+def text_of(path: Path, encoding: str = "utf-8") -> str:
     """The text of a file, or nothing if it cannot be read."""
     try:
-        return path.read_bytes().decode("utf-8", "surrogateescape")
+        return path.read_bytes().decode(encoding, "surrogateescape")
     except OSError:
         return ""
 
 
-def variables(text: str) -> dict[str, str]:
-    """The plain assignments of a file such as os-release."""
-    found = re.findall(r"""(?m)^\ufeff?[ \t]*(\w+)=(?:"([^"\n]*)"|'([^'\n]*)'|(\S*))""", text)
+def variables(path: Path) -> dict[str, str]:
+    """Read the plain assignments of a file such as os-release. One that cannot be read has none."""
+    found = re.findall(r"""(?m)^[ \t]*(\w+)=(?:"([^"\n]*)"|'([^'\n]*)'|(\S*))""", text_of(path, "utf-8-sig"))
     return {name: "".join(values) for name, *values in found}
 
 
 def read(top: Path = ROOT) -> Distribution:
     """The distribution that is installed below ``top``. Raises nothing."""
-    said = variables(text_of(top / "etc/os-release") or text_of(top / "usr/lib/os-release"))
+    said = variables(top / "etc/os-release") or variables(top / "usr/lib/os-release")
     ids = f"{said.get('ID', '')} {said.get('ID_LIKE', '')}".lower().split()
     if any(os.path.lexists(top / mark) for mark in ("usr/bin/pveversion", "etc/pve")):
         ids.insert(0, "proxmox")

@@ -55,7 +55,7 @@ def remedy(character: str) -> str:
 
 def outside_comments(text: str) -> tuple[int, str] | None:
     """The first one in YAML or a shell's file, after the number of its line."""
-    for number, line in enumerate(text.removeprefix("\ufeff").split("\n"), 1):
+    for number, line in enumerate(text.split("\n"), 1):
         if character := first(re.sub(r"(^|[ \t])#.*", "", line)):
             return number, character
     return None

@@ -175,12 +175,11 @@ def parse_bytes(content: bytes, file: str) -> Document:
     if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or b"\0" in content[:2]:
         document.problems.append(Problem(file, 1, "is UTF-16, not UTF-8", _SAVE_AS_UTF8))
         return document
-    content = content.removeprefix(codecs.BOM_UTF8)  # editors of Windows begin a file with it
     try:
-        text = content.decode("utf-8")
-    except UnicodeDecodeError as error:
-        line = content.count(b"\n", 0, error.start) + 1
-        odd = _pasted.first(content[error.start : error.start + 1].decode("cp1252", "ignore"))
+        text = content.decode("utf-8-sig")  # editors of Windows begin a file with a byte-order mark
+    except UnicodeDecodeError as error:  # its offsets count from after the mark
+        line = error.object.count(b"\n", 0, error.start) + 1
+        odd = _pasted.first(error.object[error.start : error.start + 1].decode("cp1252", "ignore"))
         said = (
             f"is not UTF-8: it seems to have {_pasted.named(odd)} in an encoding of Windows" if odd else "is not UTF-8"
         )
@@ -198,6 +197,11 @@ def parse_bytes(content: bytes, file: str) -> Document:
         problem = Problem(file, line, f"is not TOML: {message}", "See https://toml.io")
         document.problems.append(problem if text.isascii() else _with_pasted(problem, text))
     return document
+
+
+def byte_order_mark(text: str) -> str:
+    """Return the mark that a file's text begins with, or "". An edit of the file keeps it."""
+    return "\ufeff" if text.startswith("\ufeff") else ""
 
 
 def _with_pasted(problem: Problem, text: str) -> Problem:

@@ -17,7 +17,7 @@ from typing import Any
 
 from enforcer.model.escape import for_terminal
 from enforcer.policy import spellings
-from enforcer.policy.document import MAX_BYTES, parse_bytes
+from enforcer.policy.document import MAX_BYTES, byte_order_mark, parse_bytes
 from enforcer.policy.generate import LEASE_KEY, LENIENT_DEFAULTS
 from enforcer.policy.rules import RULE_USES
 
@@ -26,7 +26,6 @@ JOINED = "shared-disks"  # the id of the one rule
 _MARK = re.compile(r'\s*#\s*(?:A first policy|Rules), by "enforcer policy generate')
 _ADVICE = re.compile(r"\s*#\s*After some days, ")
 _JOINED_HEAD = '# Rules, by "enforcer policy generate", joined by "enforcer policy promote --all".'
-_BOM = "\ufeff"
 
 
 def _bare(line: str) -> str:
@@ -52,8 +51,9 @@ class PolicyFile:
 
     def __init__(self, name: str, content: bytes) -> None:
         self._document = parse_bytes(content, name)
-        self._text = content.decode()
-        self._lines = re.split(r"\r?\n", self._text.removeprefix(_BOM))
+        self._byte_order_mark = byte_order_mark(content.decode())
+        self._text = content.decode("utf-8-sig")
+        self._lines = re.split(r"\r?\n", self._text)
         if self._lines[-1]:
             self._lines.append("")  # the place for what is appended, which no other change touches
         self._changed: dict[int, list[str]] = {}
@@ -66,7 +66,7 @@ class PolicyFile:
     def content(self) -> bytes:
         """The file with all changes."""
         ends = re.findall(r"\r?\n", self._text) or ["\n"]
-        text = _BOM * self._text.startswith(_BOM) + "".join(
+        text = self._byte_order_mark + "".join(
             new + ends[min(at, len(ends) - 1)]
             for at, old in enumerate(self._lines)
             for new in self._changed.get(at, [old] if at < len(self._lines) - 1 else [])

@@ -108,7 +108,7 @@ class Services:
         lines = tuple(found.expand(r"\g<1>1\2") for found in _WATCHDOG_OFF.finditer(text))
         if not lines:
             return None
-        if pasted := _pasted.outside_comments(text):
+        if pasted := _pasted.outside_comments(file.read_text("utf-8-sig")):
             line, odd = pasted
             raise EnforcerError(f"{file}:{line} has {_pasted.named(odd)}", hint=_pasted.remedy(odd))
         edited = _WATCHDOG_OFF.sub(r"\g<1>1\2", text)

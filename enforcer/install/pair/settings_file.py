@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from enforcer import settings
 from enforcer.linux import atomic_file, distribution
 from enforcer.model.errors import BadConfiguration, PrerequisiteMissing
-from enforcer.policy.document import Document, parse_bytes
+from enforcer.policy.document import Document, byte_order_mark, parse_bytes
 from enforcer.policy.fields import show_duration
 from enforcer.settings import SETTINGS, Settings, SettingsErrors
 
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
 
 IO_TIMEOUT_S = 2  # a lost node is preempted after 6 of them
 Values = Mapping[tuple[str, str], object]  # by section and key
-_BOM = "\ufeff"
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,9 +117,9 @@ def _edited(text: str, changes: Values) -> str | None:
         hint = by_pip if in_venv else distribution.install("python3-tomlkit")
         raise PrerequisiteMissing("the Python package tomlkit is missing, which edits settings", hint=hint) from None
 
-    bom = _BOM if text.startswith(_BOM) else ""
+    mark = byte_order_mark(text)
     end = "\r\n" if text.count("\r\n") == text.count("\n") > 0 else "\n"
-    text = text.removeprefix(bom).replace(end, "\n")
+    text = text.removeprefix(mark).replace(end, "\n")
     if text and not text.endswith("\n"):
         text += "\n"
     try:
@@ -134,7 +133,7 @@ def _edited(text: str, changes: Values) -> str | None:
             text = document.as_string()
     except TOMLKitError:
         return None
-    return bom + text.replace("\n", end)
+    return mark + text.replace("\n", end)
 
 
 def _part(document: TOMLDocument, section: str, key: str) -> Any:

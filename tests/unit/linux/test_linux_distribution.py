@@ -18,6 +18,7 @@ ZYPPER = "zypper install libbpf1 python3-bcc"
     ("text", "install", "kernel"),
     [
         (BOOKWORM, APT, "apt install -t bookworm-backports linux-image-"),
+        ("\ufeffID=debian\nVERSION_CODENAME=trixie", APT, "apt install linux-image-"),
         ("ID=debian\nVERSION_CODENAME=trixie", APT, "apt install linux-image-"),
         ("ID=ubuntu\nID_LIKE=debian\nVERSION_CODENAME=jammy", APT, "upgrade to Ubuntu 24.04"),
         ('ID=linuxmint\nID_LIKE="ubuntu debian"\nVERSION_CODENAME=wilma\nUBUNTU_CODENAME=noble', APT, "hwe-24.04"),

@@ -292,6 +292,11 @@ class TestFilesAsPeopleSaveThem:
         assert [case.name for case in load_cases([cases])] == ["x"]
         assert settings.parse(codecs.BOM_UTF8 + b'[node]\r\nname = "n1"\r\n').node.name == "n1"
 
+    @pytest.mark.parametrize("mark", [b"", codecs.BOM_UTF8])
+    def test_a_byte_that_is_no_utf_8_is_named_with_its_line(self, mark: bytes) -> None:
+        with pytest.raises(PolicyErrors, match=r"f:3: is not UTF-8: it seems to have a no-break space.*Save it as"):
+            parse(mark + b"#\n\n\xa0", "f")
+
     @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
     def test_utf_16_is_refused_with_cause_and_remedy(self, encoding: str) -> None:
         with pytest.raises(PolicyErrors) as caught:
