@@ -62,9 +62,9 @@ def test_hints_name_the_last_of_policy_dirs(file):
 
 def test_explain_finds_the_rule_in_policy_dirs(file, tmp_path):
     rule = json.loads(enforcer("explain", "last", "--json").out)["rule"]
-    (tmp_path / "50-site.toml").write_text(f'[[rule]]\nid = "{rule}"\nmode = "audit"\n')
+    (tmp_path / "50-site.toml").write_text(f'[[rule]]\nid = "{rule}"\nmode = "audit"\non = ["mount"]\n')
     file.write_text(f'[paths]\nlog_dir = "{tmp_path}"\npolicy_dirs = ["{tmp_path}/policy.d"]\n')
     (tmp_path / "policy.d").mkdir()
     assert "no longer in the policy files" in " ".join(enforcer("explain", "last").out.split())
     (tmp_path / "50-site.toml").rename(tmp_path / "policy.d/50-site.toml")
-    assert "now at" in enforcer("explain", "last").out
+    assert "now at" in " ".join(enforcer("explain", "last").out.split())
