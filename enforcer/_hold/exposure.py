@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 from enforcer._hold import images, stages, switch, system_stacks, udev
@@ -62,25 +63,24 @@ class Exposure:
         return ((image, images.read(image, self._scratch)) for image in images.find(self._root))
 
     def _of_images(self, stacks: list[Stack]) -> Iterator[Finding]:
-        """The remedy is COMMAND exactly for the images that may be rebuilt unasked."""
         for image, contents in self._images():
             if flaw := self._standard.flaw(contents):
                 said = f"the initramfs {image.path} {flaw}"
                 if (stage := contents.stage) and not contents.has_hold:
                     started = [what for each in stacks if (what := self._started(stage, each, each.active))]
                     said += f", so the next boot may start {some(started) or 'a stack that another node creates'}"
-                yield finding(CODE, str(image.path), said, self._standard.obstacle(image, contents) or COMMAND)
+                yield _finding(str(image.path), said, self._standard.obstacle(image, contents))
             elif self._standard.marker(image).exists():
                 said = f"the initramfs {image.path} is rebuilt, but the boot loader or kdump may still have the old one"
-                yield finding(CODE, str(image.path), said, COMMAND)
+                yield _finding(str(image.path), said, "")
 
     def _against(self, stack: Stack, *, is_on: bool) -> Iterator[Finding]:
         def found(message: str, remedy: str) -> Finding:
-            return finding(CODE, stack.name, message, remedy)
+            return _finding(stack.name, message, remedy)
 
         is_lifted = HOLD_OFF in self._switches
         is_held = is_on and not is_lifted
-        remedy = COMMAND if (self._root / SCRIPT).exists() else _BY_SETTINGS
+        remedy = "" if (self._root / SCRIPT).exists() else _BY_SETTINGS
         remedy = f"take {HOLD_OFF} off the kernel's command line, and reboot" if is_lifted else remedy
         if not is_held and (what := self._started(self.real_root, stack, stack.active)):
             yield found(f"at the next boot, udev may start {what}, {_WRITES}", remedy)
@@ -155,3 +155,8 @@ def _beside_exempt(stack: Stack) -> list[Volume]:
     group = stack.metadata.group
     tied = {each.name for each in group.tied_to(part for volume in stack.exempt for part in group.parts(volume))}
     return [volume for volume in stack.active if volume.name in tied]
+
+
+def _finding(subject: str, message: str, other_remedy: str) -> Finding:
+    """Make a finding. Without another remedy, the images may be rebuilt unasked."""
+    return replace(finding(CODE, subject, message, other_remedy or COMMAND), fixed_by_rebuild=not other_remedy)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from enforcer._next_boot.check import Site, early_uses
 from enforcer.cli import node_checks, starting
-from enforcer.model.errors import BadConfiguration, EnforcerError, PrerequisiteMissing, StoreUnavailable
+from enforcer.model.errors import BadConfiguration, EnforcerError, Hint, PrerequisiteMissing, StoreUnavailable
 from enforcer.model.findings import some
 from enforcer.model.lease import Holder
 from enforcer.model.resource import LOOK_LOCAL, Device
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from enforcer.cluster.etcd.visit import Members, Visit
 
 _LEASE = 'write multi_attached = "lease" into [defaults] on all nodes'
-_DOCTOR = "enforcer doctor"
 
 
 def kernel(*, loaded: bool) -> None:
@@ -36,7 +35,7 @@ def kernel(*, loaded: bool) -> None:
     for item in (*found, *([] if loaded else trial.check(found))):
         if not item.ok:
             what = f"this machine cannot enforce: {item.sentence}"
-            raise PrerequisiteMissing(what, hint=f"{item.remedy}; to see all that it lacks: {_DOCTOR}")
+            raise PrerequisiteMissing(what, hint=f"{item.remedy}; to see all that it lacks: {Hint.DOCTOR}")
     full.find_mke2fs()
 
 
@@ -54,7 +53,7 @@ def store(chosen: Settings) -> Visit:
     try:
         return asyncio.run(visit(chosen.store, identity.node_name(chosen.node.name), Path(chosen.paths.state_dir)))
     except StoreUnavailable as error:
-        if error.hint in ("", _DOCTOR):  # that would try the old settings
+        if not error.hint or error.hint is Hint.DOCTOR:  # that would try the old settings
             error.hint = "check the URLs, and that most members of etcd run: etcdctl endpoint health --cluster"
         if any(url.rstrip("/").endswith(":2380") for url in chosen.store.endpoints):
             # Peers may have an authority of their own, and then TLS fails before etcd can tell.

@@ -20,7 +20,7 @@ from enforcer.model.findings import CODES, Finding, Severity, Verdict
 from enforcer.model.places import DETACHED
 from enforcer.model.plural import counted
 
-_STYLES = {"Protected": "green", Verdict.NOT_PROTECTED: "bold red", Verdict.AT_RISK: "bold red"}
+_STYLES = {Verdict.PROTECTED: "green", Verdict.NOT_PROTECTED: "bold red", Verdict.AT_RISK: "bold red"}
 _HARMS = (Verdict.NOT_PROTECTED, Verdict.AT_RISK)
 _TROUBLES = (Verdict.HERE, Verdict.BUT)
 _COLUMNS = 80
@@ -30,30 +30,35 @@ _COLUMNS = 80
 class Headline:
     """A verdict, and the clause that explains it. Neither holds text from the daemon."""
 
-    verdict: str
+    verdict: Verdict
     clause: str
     more: int = 0  # further codes
     accepted: bool = False
+    code: str = ""  # of the finding that gave the clause
+    is_joined: bool = False  # the verdict is of another finding than the clause
 
     def __str__(self) -> str:
-        colon = "" if self.verdict.endswith((", but", ", and")) else ":"
-        line = f"{self.verdict}{colon} {self.clause}"
+        joint = ", and" if self.is_joined else "" if self.verdict in _TROUBLES else ":"
+        line = f"{self.verdict}{joint} {self.clause}"
         tail = f" (+{self.more} more)" if self.more else " (accepted)" if self.accepted else ""
         return line + tail if len(line + tail) <= _COLUMNS else line
 
     @property
     def style(self) -> str:
         """Its colour in a terminal."""
-        return _STYLES.get(self.verdict.removesuffix(", and"), "bold yellow")
+        return _STYLES.get(self.verdict, "bold yellow")
+
+
+_NEWER = Headline(Verdict.UNKNOWN, "enforcerd has a newer finding")
 
 
 def of_answer(status: Mapping[str, object]) -> Headline:
     """Judge the daemon's answer to ``status``."""
     guarded = mapping(status, "guarded")
     enforced = number(guarded, "enforce")
-    well = Headline("Protected", f"the gate guards {counted(enforced, 'device')}, and nothing needs attention")
+    well = Headline(Verdict.PROTECTED, f"the gate guards {counted(enforced, 'device')}, and nothing needs attention")
     # usual where disks come only with their use, but a rule may also be wrong
-    idle = Headline("Idle", "the gate is in force, but no rule guards a disk that is attached now")
+    idle = Headline(Verdict.IDLE, "the gate is in force, but no rule guards a disk that is attached now")
     audited = f"the policy only records for {counted(number(guarded, 'audit'), 'device')} (mode audit)"
     return _of_findings(answers.findings(status), well if enforced else idle, {"partly-audit": audited})
 
@@ -67,15 +72,15 @@ def of_cluster(cluster: Mapping[str, object]) -> Headline:
     )  # as the rows
     states = ", ".join(f"{shown[x]} {x}" for x in ("critical", "warning", "silent", "unknown", "ok") if shown[x])
     idle = not any(number(mapping(node, "guarded"), "enforce") for node in nodes)
-    first = _of_findings(answers.findings(cluster), Headline("Idle" if idle else "Protected", ""), {})
+    first = _of_findings(answers.findings(cluster), Headline(Verdict.IDLE if idle else Verdict.PROTECTED, ""), {})
     if cluster.get("trouble"):
         unknown = Headline(Verdict.UNKNOWN, "the store does not answer, so the other nodes are not known")
-        return first if first.verdict.removesuffix(", and") in _HARMS else unknown
-    verdict = first.verdict.removesuffix(", and")
-    if verdict == Verdict.HERE or (counts["unknown"] and verdict in ("Protected", Verdict.BUT)):
+        return first if first.verdict in _HARMS else unknown
+    verdict = first.verdict
+    if verdict == Verdict.HERE or (counts["unknown"] and verdict in (Verdict.PROTECTED, Verdict.BUT)):
         verdict = Verdict.UNKNOWN
-    if first.clause == CODES["stranded"].clause:
-        return Headline(first.verdict, f"{first.clause} ({counted(len(nodes), 'node')})")
+    if first.code == "stranded":
+        return Headline(first.verdict, f"{first.clause} ({counted(len(nodes), 'node')})", is_joined=first.is_joined)
     lead = "not all is well in " if verdict == Verdict.BUT else ""
     return Headline(verdict, f"{lead}{counted(len(nodes), 'node')} ({states})")
 
@@ -85,8 +90,8 @@ def _of_findings(found: Sequence[Finding], without: Headline, clauses: Mapping[s
     lines: dict[str, Headline] = {}
     for each in sorted(found, key=lambda each: each.accepted):
         known = CODES.get(each.code)
-        line = Headline(known.verdict, known.clause) if known else Headline("Unknown", "enforcerd has a newer finding")
-        line = replace(line, clause=clauses.get(each.code, line.clause))
+        line = Headline(known.verdict, known.clause) if known else _NEWER
+        line = replace(line, clause=clauses.get(each.code, line.clause), code=each.code)
         if not (each.accepted and line.verdict == Verdict.BUT and each.severity is not Severity.CRITICAL):
             lines.setdefault(each.code, replace(line, accepted=each.accepted))
     harms = [line for line in lines.values() if line.verdict in _HARMS]
@@ -94,14 +99,17 @@ def _of_findings(found: Sequence[Finding], without: Headline, clauses: Mapping[s
     # A stranded disk is an outage, so it gives the clause. The verdict is still the worst one.
     outage = lines.get("stranded") if "two-writers" not in lines else None
     if harms:
-        first = replace(outage, verdict=f"{harms[0].verdict}, and") if outage else harms[0]
+        first = replace(outage, verdict=harms[0].verdict, is_joined=True) if outage else harms[0]
         return replace(first, more=len(harms) + len(troubles) - 1)
     limits = (line for line in lines.values() if line.verdict not in _TROUBLES)
-    limit = next(limits, None if without.verdict == "Protected" else without)
+    limit = next(limits, None if without.verdict == Verdict.PROTECTED else without)
     if not troubles:
         return limit or without
     return replace(
-        outage or troubles[0], verdict=f"{limit.verdict}, and" if limit else troubles[0].verdict, more=len(troubles) - 1
+        outage or troubles[0],
+        verdict=(limit or troubles[0]).verdict,
+        is_joined=limit is not None,
+        more=len(troubles) - 1,
     )
 
 
@@ -119,7 +127,7 @@ def without_daemon() -> Headline:
         return Headline(Verdict.UNKNOWN, "enforcerd does not answer, and only root can look for the gate")
     except EnforcerError:
         return Headline(Verdict.UNKNOWN, "enforcerd does not answer, and the settings cannot be read")
-    return Headline("Gate only", "enforcerd does not answer, so the loaded gate gets no new lease")
+    return Headline(Verdict.GATE_ONLY, "enforcerd does not answer, so the loaded gate gets no new lease")
 
 
 def since_detach(first: Headline) -> str:

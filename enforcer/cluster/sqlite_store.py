@@ -29,7 +29,7 @@ from typing import TypeVar
 from enforcer.cluster import terms
 from enforcer.cluster.claims import Witness, check_fence, judge, refusal
 from enforcer.cluster.retiring import check_retire
-from enforcer.model.errors import EnforcerError, LeaseLost, StoreFull, StoreUnavailable
+from enforcer.model.errors import EnforcerError, Hint, LeaseLost, StoreFull, StoreUnavailable
 from enforcer.model.lease import (
     Claim,
     Denied,
@@ -148,6 +148,7 @@ class SqliteStore:
                 Standing.UNKNOWN,
                 "no lease store for a multi-attached device",
                 remedy='configure [store] kind = "etcd"',
+                needs_shared_store=True,
             )
         try:
             answer = await self._write(lambda db: self._acquire(db, claims, facts), budget_s)
@@ -303,7 +304,7 @@ class SqliteStore:
         def job() -> T:
             db, left = self._db, end - time.monotonic()
             if db is None:
-                raise StoreUnavailable(f"the lease database {self.path} is not open", hint="enforcer doctor")
+                raise StoreUnavailable(f"the lease database {self.path} is not open", hint=Hint.DOCTOR)
             if left <= 0:
                 raise self._late(budget_s)
             try:
@@ -338,7 +339,7 @@ class SqliteStore:
 
     def _unavailable(self, error: Exception) -> StoreUnavailable:
         code = getattr(error, "sqlite_errorcode", 0) & 0xFF
-        sentence, hint = TROUBLE.get(code, (f"cannot be used: {error}", "enforcer doctor"))
+        sentence, hint = TROUBLE.get(code, (f"cannot be used: {error}", Hint.DOCTOR))
         if isinstance(error, OSError):
             sentence, hint = f"cannot be opened: {error.strerror}", TROUBLE[sqlite3.SQLITE_CANTOPEN][1]
         self._was_full |= code == sqlite3.SQLITE_FULL

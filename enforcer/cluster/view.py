@@ -54,6 +54,7 @@ class Opinion:
     by_volume: bool = False  # the manager does not move the volume group as a whole
     may_pass: bool = field(default=False, compare=False)  # it objects for an election, a join or a fencing
     is_for_agent: bool = field(default=False, compare=False)  # a refusal fails the start or stop of a resource
+    needs_store: bool = field(default=False, compare=False)  # it objects only for lack of a shared lease store
 
     @property
     def objects(self) -> bool:

@@ -7,6 +7,7 @@ import math
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from enum import StrEnum
 
 from enforcer.history.scan import BLUR_S
 from enforcer.history.sightings import ANY_MODE, GIVEN_BACK, LOST, PERMITTED, SEEN, Sightings
@@ -15,6 +16,18 @@ from enforcer.model.resource import ResourceId
 Key = tuple[str, str, str, str, str]  # of ``Sightings.spans``
 Boots = dict[str, list[tuple[float, str]]]
 _SHARING = {(a, b) for mode in ("CW", "PR") for a in (mode, ANY_MODE) for b in (mode, ANY_MODE)}
+
+
+class LeaseEnd(StrEnum):
+    """The way in which a lease ended, as far as the logs show it."""
+
+    NOT_RECORDED = "not recorded"
+    RELEASED = "given back"
+    LOST = "lost"
+    FENCED = "fenced"
+    REBOOTED = "rebooted"
+    STRANDED = "stranded"
+    UNMOUNTED = "unmounted"
 
 
 @dataclass(slots=True)
@@ -29,7 +42,7 @@ class Hold:
     sure_s: float = 0.0
     end_s: float = math.inf
     mode: str = ""
-    ended: str = "not recorded"  # or: given back, lost, fenced, rebooted, stranded, unmounted
+    ended: LeaseEnd = LeaseEnd.NOT_RECORDED
 
 
 def boots_by_node(seen: Sightings) -> Boots:
@@ -59,7 +72,7 @@ def holds(seen: Sightings, keys: Iterable[Key], boots: Boots, ahead: dict[tuple[
             if from_s < hold.begin_s - (0 if how == PERMITTED else BLUR_S):
                 hold.begin_s = from_s
             if how in (GIVEN_BACK, LOST):
-                hold.end_s, hold.ended = to_s, "given back" if how == GIVEN_BACK else "lost"
+                hold.end_s, hold.ended = to_s, LeaseEnd.RELEASED if how == GIVEN_BACK else LeaseEnd.LOST
                 if cuts and bisect_left(cuts, from_s) < bisect_right(cuts, to_s):
                     hold.sure_s = max(hold.sure_s, from_s)  # another node may have taken it over, rightly
                     continue
@@ -98,17 +111,17 @@ def _end_the_open(seen: Sightings, ordered: list[Hold], boots: Boots) -> None:
     """A lease whose end is in no log has ended when its node was fenced or booted, or when the next one began."""
     following: dict[tuple[str, str], Hold] = {}
     for hold in reversed(ordered):
-        if hold.ended != "given back":
+        if hold.ended != LeaseEnd.RELEASED:
             ends = [(hold.end_s, hold.ended)]
             own = boots.get(hold.node, [])
             at = bisect_left(own, (hold.begin_s, ""))
-            ends += [(at_s, "rebooted") for at_s, boot in own[at : at + 2] if boot != hold.boot_id]
-            ends += [(seen.fenced[hold.boot_id].at_s, "fenced")] if hold.boot_id in seen.fenced else []
+            ends += [(at_s, LeaseEnd.REBOOTED) for at_s, boot in own[at : at + 2] if boot != hold.boot_id]
+            ends += [(seen.fenced[hold.boot_id].at_s, LeaseEnd.FENCED)] if hold.boot_id in seen.fenced else []
             for later in following.values():
                 if (later.node, later.resource) == (hold.node, hold.resource) or excludes(hold, later):
                     ends.append((later.begin_s + 0.001, hold.ended))  # a fencing of the same moment says more
             end_s, hold.ended = min(ends)
-            if hold.ended in ("not recorded", "rebooted"):
+            if hold.ended in (LeaseEnd.NOT_RECORDED, LeaseEnd.REBOOTED):
                 _guess_end(seen, hold, following.get((hold.resource, hold.node)))
             hold.end_s = max(end_s, hold.sure_s)
         following[hold.resource, hold.node] = hold
@@ -124,9 +137,9 @@ def _guess_end(seen: Sightings, hold: Hold, own_next: Hold | None) -> None:
             until_s = min(until_s, stopped[at])
     at = bisect_left(umounts, until_s)
     if any((hold.boot_id, hold.token, name) in seen.stranded for name in _own_and_lun(hold)):
-        hold.ended = "rebooted" if hold.ended == "rebooted" else "stranded"
+        hold.ended = LeaseEnd.REBOOTED if hold.ended == LeaseEnd.REBOOTED else LeaseEnd.STRANDED
     elif at and umounts[at - 1] > hold.sure_s and hold.boot_id not in seen.cut:
-        hold.sure_s, hold.ended = umounts[at - 1], "unmounted"
+        hold.sure_s, hold.ended = umounts[at - 1], LeaseEnd.UNMOUNTED
 
 
 def excludes(one: Hold, other: Hold) -> bool:

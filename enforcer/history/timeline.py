@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from heapq import nlargest
 
 from enforcer.history._outages import STOPPED, NoGate, Outages, StillNoGate
-from enforcer.history.holds import Boots, Hold, Key, boots_by_node, excludes, holds, overlaps
+from enforcer.history.holds import Boots, Hold, Key, LeaseEnd, boots_by_node, excludes, holds, overlaps
 from enforcer.history.scan import seconds, written
 from enforcer.history.sightings import ANY_MODE, Sightings
 
@@ -30,7 +30,7 @@ class Lease:
     since: str
     certain: str
     until: str
-    ended: str
+    ended: LeaseEnd
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,7 +215,7 @@ def _overlaps(held: list[Hold], since_s: float) -> Iterator[_Happened]:
 
 def _events(seen: Sightings, held: list[Hold], since_s: float) -> Iterator[_Happened]:
     yield from _overlaps(held, since_s)
-    fenced = {(hold.boot_id, hold.resource): hold.node for hold in held if hold.ended == "fenced"}
+    fenced = {(hold.boot_id, hold.resource): hold.node for hold in held if hold.ended == LeaseEnd.FENCED}
     for (boot_id, resource), node in fenced.items():
         yield seen.fenced[boot_id].at_s, "fenced", node, seen.fenced[boot_id].text, resource
     left: dict[tuple[str, str], Hold] = {}
@@ -224,7 +224,7 @@ def _events(seen: Sightings, held: list[Hold], since_s: float) -> Iterator[_Happ
             before = left.pop(key)
             text = f"took {hold.resource} over from {before.node} ({before.ended})"
             yield hold.begin_s, "takeover", hold.node, text, hold.resource
-        if hold.ended in ("fenced", "lost", "rebooted", "stranded"):
+        if hold.ended in (LeaseEnd.FENCED, LeaseEnd.LOST, LeaseEnd.REBOOTED, LeaseEnd.STRANDED):
             left[hold.resource, hold.node] = hold
         elif left:
             left.pop((hold.resource, hold.node), None)

@@ -14,7 +14,6 @@ from pathlib import Path
 from enforcer._control_client import Client, Refused
 from enforcer._hold import switch, system_stacks
 from enforcer._hold.exposure import CODE
-from enforcer._hold.listing import COMMAND
 from enforcer._hold.rebuilding import Rebuilder, Result
 from enforcer.health import answers
 from enforcer.model.errors import EnforcerError, NotListening
@@ -59,7 +58,7 @@ def secure(socket: Path | str, rebuilder: Rebuilder, accept: Sequence[str], *, a
     answer = ask()
     found = answers.findings(answer) if answer else []
     # The daemon remembers what it has read of each image. Here, each would take a second.
-    is_due = asked or not answer or any(each.code == CODE and each.remedy == COMMAND for each in found)
+    is_due = asked or not answer or answer.get("needs_rebuild") is True
     if is_due and switch.is_on(root):
         result = rebuilder.rebuild(with_hold=True, asked=asked)
         if answer:

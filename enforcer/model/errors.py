@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from enum import IntEnum
+from enum import IntEnum, StrEnum
 
 REPORT_IT = 'please report it: see "Reporting a bug" in /usr/share/doc/mount-enforcer/docs/installing.md'
 REBUILD = "enforcer store rebuild"
@@ -19,6 +19,12 @@ class Exit(IntEnum):
     NOT_INSTALLED = 5
     NOT_CONFIGURED = 6
     NOT_RUNNING = 7
+
+
+class Hint(StrEnum):
+    """The hints that decisions go by. All others are only shown."""
+
+    DOCTOR = "enforcer doctor"
 
 
 class EnforcerError(Exception):

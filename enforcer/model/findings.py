@@ -30,6 +30,9 @@ class Verdict(StrEnum):
     LOCAL_ONLY = "Local only"
     HERE = "Protected here, but"
     BUT = "Protected, but"
+    PROTECTED = "Protected"
+    IDLE = "Idle"
+    GATE_ONLY = "Gate only"
 
 
 @dataclass(frozen=True, slots=True)
@@ -341,6 +344,7 @@ class Finding:
     remedy: str
     accepted: bool = False
     disks: tuple[str, ...] = ()  # that another node, or this one, may write to unasked
+    fixed_by_rebuild: bool = False  # the hold and an unasked rebuild of the initramfs fix it; only the daemon knows
 
     def as_json(self) -> dict[str, object]:
         return {

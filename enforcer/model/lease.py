@@ -154,6 +154,7 @@ class Denied:
     users: tuple[HeldLease, ...] = ()  # the uses of other nodes that have no lease, each described as one
     may_be_over: bool = False  # those uses may have ended just now, which their nodes would soon tell
     needs_rebuild: bool = False  # the store is stopped until somebody rebuilds it
+    needs_shared_store: bool = False  # other nodes see the LUN, and the store knows this node alone
 
     @classmethod
     def by(cls, error: EnforcerError) -> Denied:

@@ -10,8 +10,11 @@ from enforcer._control_client import Client
 from enforcer.cli import disk_checks, finding_lines, node_checks
 from enforcer.cli.output import Output
 from enforcer.health import answers
-from enforcer.model.errors import EnforcerError, Exit, PrerequisiteMissing
+from enforcer.model.errors import EnforcerError, Exit, Hint, PrerequisiteMissing
 from enforcer.model.findings import Finding
+
+_SEE_TABLE = "fix what the table names"
+_SENT_HERE = ("store-unreachable", "protection-gap")  # the codes whose remedy is this command
 
 
 def run(options: Namespace, output: Output) -> int:
@@ -68,11 +71,12 @@ def _findings(client: Client) -> list[Finding]:
 def _beside(checks: list[node_checks.Check], findings: list[Finding]) -> list[Finding]:
     """Leave out the findings that the table has."""
     shown = {each.sentence for each in checks}
-    return [replace(each, remedy=_here(each.remedy)) for each in findings if each.message not in shown]
+    left = (each for each in findings if each.message not in shown)
+    return [replace(each, remedy=_SEE_TABLE) if each.code in _SENT_HERE else each for each in left]
 
 
 def _here(remedy: str) -> str:
-    return "fix what the table names" if remedy == "enforcer doctor" else remedy
+    return _SEE_TABLE if remedy is Hint.DOCTOR else remedy
 
 
 def _verdict(check: node_checks.Check) -> str:

@@ -13,6 +13,7 @@ from enforcer.cli import advice
 from enforcer.cli.viewer.page import Block, Grid, Index, Lanes, Legend, Words, counted, moment
 from enforcer.cli.viewer.ticks import ticks
 from enforcer.cli.words import milliseconds
+from enforcer.history.holds import LeaseEnd
 from enforcer.history.scan import seconds
 from enforcer.history.timeline import MARKS
 
@@ -179,8 +180,8 @@ def _of_lun(lun: Lun, volumes: Mapping[str, str], *, leases: bool) -> Iterator[B
 
 
 def _end(lease: Lease) -> str:
-    if lease.ended in ("not recorded", "unmounted", "stranded"):
-        how = "no end recorded" if lease.ended == "not recorded" else lease.ended
+    if lease.ended in (LeaseEnd.NOT_RECORDED, LeaseEnd.UNMOUNTED, LeaseEnd.STRANDED):
+        how = "no end recorded" if lease.ended == LeaseEnd.NOT_RECORDED else lease.ended
         return f"{moment(lease.certain)} or later ({how})"
     return f"{moment(lease.until)} ({lease.ended})"
 

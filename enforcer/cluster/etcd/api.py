@@ -20,7 +20,7 @@ from typing import Protocol, runtime_checkable
 
 from enforcer.cluster.etcd.client import EtcdCaller, EtcdRefused, Json
 from enforcer.model._replace import replace
-from enforcer.model.errors import LeaseLost, StoreUnavailable
+from enforcer.model.errors import Hint, LeaseLost, StoreUnavailable
 
 GRPC_NOT_FOUND = 5
 GRPC_OUT_OF_RANGE = 11  # here: the revision that was asked for has been compacted
@@ -321,7 +321,7 @@ def _too_large(refused: EtcdRefused, *counts: int) -> EtcdRefused:
 
 
 def _nonsense(what: str) -> StoreUnavailable:
-    return StoreUnavailable(f"the lease store did not answer: malformed {what}", hint="enforcer doctor")
+    return StoreUnavailable(f"the lease store did not answer: malformed {what}", hint=Hint.DOCTOR)
 
 
 def _object(container: Mapping[str, object], name: str) -> Mapping[str, object]:

@@ -44,7 +44,7 @@ from typing import TYPE_CHECKING, Protocol
 from enforcer.cluster.etcd.http1 import Connection, Endpoint, SpeaksHttp2
 from enforcer.cluster.etcd.members import ONLY_GRPC, Unable, unable
 from enforcer.cluster.etcd.tries import Tries
-from enforcer.model.errors import BadConfiguration, EnforcerError, StoreFull, StoreUnavailable
+from enforcer.model.errors import BadConfiguration, EnforcerError, Hint, StoreFull, StoreUnavailable
 from enforcer.model.side_by_side import first_answer
 
 if TYPE_CHECKING:
@@ -225,7 +225,7 @@ class EtcdClient:
                 why = await asking
             finally:
                 asking.cancel()
-        hint = call.last.remedy if call.last is not None and call.last.remedy else "enforcer doctor"
+        hint = call.last.remedy if call.last is not None and call.last.remedy else Hint.DOCTOR
         raise StoreUnavailable(f"the lease store did not answer: {why}", hint=hint)
 
     async def _overrun(self, call: _Call, look_s: float) -> Json | None:

@@ -28,7 +28,7 @@ from enforcer.cluster.etcd.api import KeyValue, Page, get, get_as_of, get_prefix
 from enforcer.cluster.etcd.client import Json
 from enforcer.cluster.etcd.records import Layout, StoredLease, read_lease, read_value
 from enforcer.model import clean_release
-from enforcer.model.errors import StoreUnavailable
+from enforcer.model.errors import Hint, StoreUnavailable
 from enforcer.model.extents import Extents
 from enforcer.model.lease import Claim
 from enforcer.model.resource import ResourceId
@@ -157,7 +157,7 @@ class Reading:
         released = before._cleans.after(of_cleans, gone, _clean) if of_cleans else _Records()
         if leases is None or released is None:
             if self._copy is None:
-                raise StoreUnavailable("the lease store did not answer: malformed range", hint="enforcer doctor")
+                raise StoreUnavailable("the lease store did not answer: malformed range", hint=Hint.DOCTOR)
             return None
         return LunRecords(self._lun, base, revision, leases, released, turn)
 

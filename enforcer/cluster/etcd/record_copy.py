@@ -27,7 +27,7 @@ from dataclasses import dataclass, field
 from enforcer.cluster.etcd.api import GRPC_OUT_OF_RANGE, Etcd, KeyValue, Page, count, get_as_of, get_written
 from enforcer.cluster.etcd.client import EtcdRefused
 from enforcer.cluster.etcd.records import Layout
-from enforcer.model.errors import StoreUnavailable
+from enforcer.model.errors import Hint, StoreUnavailable
 
 FIRST_PAGE = 8  # pairs. That of a node with 3000 LUNs may have 0.3 MB; etcd up to 3.4.16 answers with 4 MiB at most
 PAGE_BYTES = 1 << 20  # what the next pages aim at
@@ -126,7 +126,7 @@ class _Change:
             return tuple(found[key] for key in keys if key in found)
         whole = await self._behind(None, 0)
         if len(whole) != first.count:
-            raise StoreUnavailable(NONSENSE, hint="enforcer doctor")
+            raise StoreUnavailable(NONSENSE, hint=Hint.DOCTOR)
         return tuple(whole)
 
     async def _behind(self, page: Page | None, since: int) -> list[KeyValue]:
@@ -138,7 +138,7 @@ class _Change:
             ask = get_written(self.kind, since, limit, after=after, revision=self.now)
             (page,) = (await self.etcd.read([ask], budget_s=self.budget_s)).pages
             if page.more and (not page.pairs or _order(page.pairs[-1].key) <= _order(after)):
-                raise StoreUnavailable(NONSENSE, hint="enforcer doctor")  # it would never end
+                raise StoreUnavailable(NONSENSE, hint=Hint.DOCTOR)  # it would never end
             found += page.pairs
             after = page.pairs[-1].key if page.pairs else after
             largest = max((len(pair.key) + len(pair.value) for pair in page.pairs), default=1)

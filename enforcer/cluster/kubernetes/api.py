@@ -21,7 +21,7 @@ from enforcer.cluster.etcd.http1 import Connection, Endpoint
 from enforcer.cluster.etcd.tls import Tls, TlsFiles
 from enforcer.cluster.kubernetes import exec_plugin
 from enforcer.cluster.kubernetes.credentials import Credential, Credentials
-from enforcer.model.errors import StoreUnavailable
+from enforcer.model.errors import Hint, StoreUnavailable
 from enforcer.model.escape import for_terminal
 from enforcer.model.left_out import LEFT_OUT
 from enforcer.model.request_clock import wait_s
@@ -295,7 +295,7 @@ def _refusal(status: int, answer: Json, path: str) -> StoreUnavailable:
         hint = "compact and defragment the etcd of Kubernetes, and then end its alarm with etcdctl alarm disarm"
         return StoreUnavailable(f"the API server's etcd is full: {said}", hint=hint)
     expired = "see whether the kubelet's certificate or token has expired; enforcer setup --kubernetes copies a new one"
-    hints = {401: expired, 403: APPLY, 405: APPLY, 422: "enforcer doctor"}
+    hints = {401: expired, 403: APPLY, 405: APPLY, 422: Hint.DOCTOR}
     by_webhook = path.startswith(ROOT) and re.search("(?:calling|admission) webhook", said)
     hint = EXEMPT if by_webhook else hints.get(status, LOOK)
     return StoreUnavailable(f"the API server says {status}: {said}", hint=hint)

@@ -29,7 +29,7 @@ from enforcer.cluster.etcd.tls import Tls, TlsFiles
 from enforcer.cluster.kubernetes.exec_plugin import MOST_BYTES, TOKEN, Plugin, PluginFailed
 from enforcer.linux import run_async
 from enforcer.model.clock import boot_ns
-from enforcer.model.errors import StoreUnavailable
+from enforcer.model.errors import Hint, StoreUnavailable
 from enforcer.settings import Store
 
 log = logging.getLogger(__name__)
@@ -191,7 +191,7 @@ async def _in_own_thread(work: Callable[[], _T]) -> _T:
     try:
         threading.Thread(target=run, name="credential", daemon=True).start()
     except RuntimeError as error:
-        raise StoreUnavailable(f"the credential cannot be fetched: {error}", hint="enforcer doctor") from None
+        raise StoreUnavailable(f"the credential cannot be fetched: {error}", hint=Hint.DOCTOR) from None
     return await asyncio.wrap_future(done)
 
 

@@ -28,7 +28,7 @@ from enforcer.cluster.kubernetes.stops import Stops
 from enforcer.cluster.session import SessionFacts
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import ROUND_S
-from enforcer.model.errors import BadConfiguration, LeaseLost, StoreUnavailable
+from enforcer.model.errors import BadConfiguration, Hint, LeaseLost, StoreUnavailable
 from enforcer.model.lease import Holder
 from enforcer.settings import Store
 
@@ -179,7 +179,7 @@ class KubernetesSession:
         try:
             owner = f"{self.holder.node} {hashlib.sha256(self._ca.read_bytes().strip()).hexdigest()[:16]}"
         except OSError as error:
-            raise StoreUnavailable(f"{self._ca} cannot be read: {error.strerror}", hint="enforcer doctor") from None
+            raise StoreUnavailable(f"{self._ca} cannot be read: {error.strerror}", hint=Hint.DOCTOR) from None
         if (mark := read_mark(self._run_dir)).owner != owner:
             mark = read_mark(self._state_dir)._replace(since_ns=0, reached_ns=0)
         return mark if mark.owner == owner else Mark(owner)

@@ -51,7 +51,7 @@ def under_lease(picture: Picture, use: Use, found: Sequence[Met]) -> Opinion:
     if not name or (use.tool is not None and not (use.tool is Tool.CRYPTSETUP and shared)):
         return Opinion(Stance.NO_OBJECTION, "")
     said = f"{name} is managed by the cluster: only the cluster's own agent may use it, also in maintenance"
-    return Opinion(Stance.OBJECTS, said, NEEDS_STORE, resource=name)
+    return Opinion(Stance.OBJECTS, said, NEEDS_STORE, resource=name, needs_store=True)
 
 
 def moves_by_volume(picture: Picture, found: Sequence[Met]) -> bool:

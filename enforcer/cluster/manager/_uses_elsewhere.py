@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from enforcer.cluster.manager._node_uses import Uses
-from enforcer.cluster.manager.pacemaker_resources import NEEDS_STORE, Met, Picture, meeting
+from enforcer.cluster.manager.pacemaker_resources import Met, Picture, meeting
 from enforcer.cluster.manager.pacemaker_state import BEGINNING
 from enforcer.cluster.view import Opinion, Stance, Use
 from enforcer.model.resource import Resources
@@ -37,7 +37,7 @@ def _starting(picture: Picture, found: Sequence[Met]) -> list[str]:
 def needs_store(picture: Picture, use: Use, opinion: Opinion) -> bool:
     """Tell whether work by hand is refused, or may be, only because no store would tell the other nodes of it."""
     is_unmanaged = opinion.stance is Stance.NO_OBJECTION and not (opinion.resource or use.leased)
-    return not picture.caller.resource and (opinion.remedy == NEEDS_STORE or is_unmanaged)
+    return not picture.caller.resource and (opinion.needs_store or is_unmanaged)
 
 
 def with_way_by_hand(picture: Picture, use: Use, opinion: Opinion, uses: Uses) -> Opinion:

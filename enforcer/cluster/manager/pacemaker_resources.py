@@ -86,13 +86,15 @@ def judge(picture: Picture, me: Member, use: Use, found: Sequence[Met]) -> Opini
         if picture.lease_store:
             return Opinion(Stance.NO_OBJECTION, f"{first.id} is in maintenance", resource=first.id)
         said = f"{first.id} is in maintenance, and there is no lease store to tell others of its use"
-        return Opinion(Stance.OBJECTS, said, NEEDS_STORE, resource=first.id)
+        return Opinion(Stance.OBJECTS, said, NEEDS_STORE, resource=first.id, needs_store=True)
     if me.standby:
         return Opinion(Stance.OBJECTS, f"this node is in standby, and {first.id} is managed by the cluster")
     where = "is active here, and" if here is not None else "is managed by the cluster:"
     said = f"{first.id} {where} only the cluster's own agent may use it"
+    if not picture.lease_store:
+        return Opinion(Stance.OBJECTS, said, NEEDS_STORE, needs_store=True)
     by_hand = f"to do it by hand: crm_resource -r {first.id} --meta -p is-managed -v false"
-    return Opinion(Stance.OBJECTS, said, by_hand if picture.lease_store else NEEDS_STORE)
+    return Opinion(Stance.OBJECTS, said, by_hand)
 
 
 def stopping(picture: Picture, me: Member, use: Use, found: Sequence[Met]) -> Opinion | None:

@@ -309,7 +309,13 @@ class Upkeep:
         except OSError as error:
             raise EnforcerError(f"{error.filename}: {error.strerror}", hint=f"fix that, then: {COMMAND}") from None
         self._results.replace(found)
-        return {"on": self._is_on, "stacks": stopped, "disks": sorted(disks), "findings": [x.as_json() for x in found]}
+        return {
+            "on": self._is_on,
+            "stacks": stopped,
+            "disks": sorted(disks),
+            "findings": [x.as_json() for x in found],
+            "needs_rebuild": any(x.fixed_by_rebuild for x in found),
+        }
 
     async def lines(self, _request: Mapping[str, object]) -> Answer:
         """Bring the note up to date."""

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
+from enum import StrEnum
 from pathlib import Path
 
 from enforcer.audit.record import stamp
@@ -42,7 +43,13 @@ EVERY_S = 3.0  # how often to ask for changes of which no event tells
 SOON_S = 0.1  # after an event
 LOOKS = 10  # for the mount point of a filesystem whose caller has not said where to
 MOST_PERMITS = 1024  # that are remembered until their mounts are done
-UNMOUNTED, UNGUARDED = "unmounted", "unguarded"  # why it is gone
+
+
+class MountEnd(StrEnum):
+    """The reason that a mount is reported as gone."""
+
+    UNMOUNTED = "unmounted"
+    UNGUARDED = "unguarded"
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +115,7 @@ class Mounts:
             case EventKind.SB_GONE:
                 block = self._blocks.gone(event)
                 if block is not None and block.id in self._told:
-                    self._over(block, UNMOUNTED)  # now, so that it is told before the end of the lease
+                    self._over(block, MountEnd.UNMOUNTED)  # now, so that it is told before the end of the lease
             case EventKind.UMOUNT:
                 self._blocks.unmounted(event.dev)
             case _:
@@ -171,9 +178,9 @@ class Mounts:
             if block in guarded:
                 self._tell(block, guarded[block], where.get(block.dev, ()))
             elif not block.gone and block.dev in self._devices.known:  # a mount may outlast its disk
-                self._over(block, UNGUARDED)
+                self._over(block, MountEnd.UNGUARDED)
             if block.gone:
-                self._over(block, UNMOUNTED)
+                self._over(block, MountEnd.UNMOUNTED)
 
     async def _without_an_event(self) -> None:
         """The policy may have changed, or a device, or an event was lost."""
@@ -237,12 +244,12 @@ class Mounts:
             if old is None or not _is(old, block):
                 self.changed(MOUNTED, now)
 
-    def _over(self, block: Superblock, why: str) -> None:
+    def _over(self, block: Superblock, why: MountEnd) -> None:
         told = self._told.pop(block.id, None)
         if told is None:
             return
-        self._news.ends(MOUNTED, block.id, GONE, why=why)
-        if why == UNMOUNTED:
+        self._news.ends(MOUNTED, block.id, GONE, why=why.value)
+        if why is MountEnd.UNMOUNTED:
             block.over = True
             self.changed(GONE, told)
 

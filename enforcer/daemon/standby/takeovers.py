@@ -17,7 +17,7 @@ from enforcer.settings import Settings
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
-from enforcer.workflow.reservations._hidden_paths import HIDDEN_PATHS
+from enforcer.workflow.reservations._hidden_paths import Unreservable
 from enforcer.workflow.reservations._named import is_named
 from enforcer.workflow.reservations.lease_reservations import Reservations
 from enforcer.workflow.reservations.lun_ports import LunPorts
@@ -89,7 +89,7 @@ class Takeovers:
             )
         except EnforcerError as error:
             return str(error)
-        return why or HIDDEN_PATHS * member.hidden_paths.found
+        return why or (Unreservable.HIDDEN_PATHS if member.hidden_paths.found else "")
 
     def _of_other(self, lease: Lease) -> tuple[Cause, str, str] | None:
         node, holder = self._node, lease.holder.node

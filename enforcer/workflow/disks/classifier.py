@@ -206,9 +206,9 @@ class Classifier:
             for dev, known in self._catalogue.known.items()
         )
 
-    def note_use(self, dev: DevNum, sentence: str, used: Usage | None = None) -> None:
-        """Remember a use that began before enforcement did ("mounted at /srv"), or that it ended ("")."""
-        self._uses.note(dev, sentence, used)
+    def note_use(self, dev: DevNum, used: Usage) -> None:
+        """Remember a use that began before enforcement did, or that it ended if ``used`` is empty."""
+        self._uses.note(dev, used)
         self._follow_use(dev)
 
     def _follow_use(self, dev: DevNum) -> None:
@@ -253,7 +253,7 @@ class Classifier:
 
     def forget(self, dev: DevNum) -> None:
         """Forget a device that is gone from sysfs. As long as something still has it open, its uses go on to count."""
-        self._uses.note(dev, "")
+        self._uses.note(dev, Usage())
         if self._uses.in_use(dev):
             self._gone.add(dev)
             self._table.delete(dev)
@@ -263,7 +263,7 @@ class Classifier:
 
     def drop(self, dev: DevNum) -> None:
         """Forget a device that is gone from sysfs, whatever still has it open."""
-        self._uses.note(dev, "")
+        self._uses.note(dev, Usage())
         if (known := self._catalogue.known.get(dev)) and not known.device.below:
             self._other_nodes.compare_anew(known.device)  # the next disk may get its kernel name
         self._catalogue.drop(dev)

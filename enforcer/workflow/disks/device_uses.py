@@ -16,12 +16,6 @@ from enforcer.workflow._evidence.older_uses import OlderUses, State, Use
 from enforcer.workflow.disks.catalogue import Catalogue
 
 
-def _usage_of_released_caller(sentence: str) -> Usage:
-    """Programs for 0.3.0 give no ``Usage``, but only its sentence in the words of that version."""
-    mounted_at = [sentence] if sentence.startswith("mounted at ") else []
-    return Usage(mounted_at, read_only=sentence.endswith(" (read-only)"))
-
-
 def _is_past_cache(used: Usage) -> bool:
     """Tell whether only swap or stacked drivers such as md use a device. They send their writes straight to it."""
     return bool(used.holders or used.swap) and not (used.writers or used.export)
@@ -44,10 +38,10 @@ class DeviceUses:
         self.older = OlderUses(catalogue.known, catalogue.above)
         self.older.listeners.append(self._note_unwritten)
 
-    def note(self, dev: DevNum, sentence: str, used: Usage | None = None) -> None:
-        """Take the caller's word for the uncounted use ``used``, or that it ended (""). It judges the device again."""
-        if sentence:
-            self.older.seen(dev, Use(sentence, used or _usage_of_released_caller(sentence), lasting=True), boot_ns())
+    def note(self, dev: DevNum, used: Usage) -> None:
+        """Record an uncounted use, or its end if ``used`` is empty. The caller judges the device again."""
+        if sentence := used.sentence():
+            self.older.seen(dev, Use(sentence, used, lasting=True), boot_ns())
         else:
             self.older.ended(dev)
 

@@ -166,8 +166,8 @@ class Devices:
     async def set_seen_by(self, seen: Mapping[str, frozenset[str]], others: OtherNames | None = None) -> bool:
         return await self.classifier.set_seen_by(seen, others)
 
-    def note_use(self, dev: DevNum, sentence: str, used: Usage | None = None) -> None:
-        self.classifier.note_use(dev, sentence, used)
+    def note_use(self, dev: DevNum, used: Usage) -> None:
+        self.classifier.note_use(dev, used)
 
     def forget_ended_uses(self, devices: Iterable[DevNum]) -> None:
         """Drop the note of each use whose device is closed by now, as each question to the record does."""

@@ -47,4 +47,4 @@ class LeaseClient:
         """The refusal if the store knows this node alone and other nodes see one of these LUNs."""
         if self._multi_attached is None or not any(self._multi_attached(lun) for lun in luns):
             return None
-        return Denied(Standing.UNKNOWN, NO_STORE, remedy='configure [store] kind = "etcd"')
+        return Denied(Standing.UNKNOWN, NO_STORE, remedy='configure [store] kind = "etcd"', needs_shared_store=True)

@@ -100,7 +100,7 @@ class UnleasedWriters:
             log.critical("%s is written to without a lease", device.name)
             self._disks.written.add(device.dev)
             used = Usage(written=True)
-            self._devices.note_use(device.dev, used.sentence(), used)
+            self._devices.note_use(device.dev, used)
         self._older.suspect(device.dev, written=True)
         self._uncounted.look_again()
 

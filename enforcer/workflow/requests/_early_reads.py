@@ -25,6 +25,7 @@ from enforcer.storage._commands.not_now import until_ready
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.paths import readable
 from enforcer.storage.superblocks import Btrfs
+from enforcer.storage.usage import Usage
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.requests.request import GO_ON, Request
@@ -57,7 +58,8 @@ class EarlyReads:
         if not claimed:
             return GO_ON
         for dev in filter(self._devices.uses.is_only_mount, claimed):
-            self._devices.note_use(dev, "")  # the new claim proves that it has ended, and hides that from other checks
+            # The new claim proves that it has ended, and hides that from other checks.
+            self._devices.note_use(dev, Usage())
         uses = self._leases.uses
         self._claims = {dev: claim for dev, claim in self._claims.items() if uses.claim_ns(dev) == claim.since_ns}
         for dev, read in (await self._read(set(claimed) - set(self._claims), cached=True)).items():

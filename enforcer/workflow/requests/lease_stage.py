@@ -23,7 +23,6 @@ from enforcer.policy.rules import RuleMode
 from enforcer.storage.read_only import OBEYING
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.fencing import Fences
-from enforcer.workflow.leasing.lease_client import NO_STORE
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
 from enforcer.workflow.requests._askers import asker_of
@@ -220,7 +219,7 @@ def _spared(request: Request, denied: Denied) -> Denied:
 
 def _remedy(request: Request, denied: Denied) -> str:
     """What to type. A program that may only want to read is told how."""
-    if denied.reason == NO_STORE and request.opinion.remedy:
+    if denied.needs_shared_store and request.opinion.remedy:
         return f"{denied.remedy}; {request.opinion.remedy}"
     if denied.blocking and all(is_pool(held.lease.resource.lun) for held in denied.blocking):
         first = denied.remedy or f"end its use on {denied.blocking[0].lease.holder.node}"

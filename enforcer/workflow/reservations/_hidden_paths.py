@@ -12,6 +12,7 @@ all its paths, so there the same sign means nothing: an array may register sever
 from __future__ import annotations
 
 import contextlib
+from enum import StrEnum
 from pathlib import Path
 from urllib.parse import quote, unquote
 
@@ -19,9 +20,16 @@ from enforcer.lost._eviction import Eviction
 from enforcer.model.reservation import Kind, Report
 from enforcer.workflow.reservations.lun_ports import LunPorts
 
-HIDDEN_PATHS = "the hypervisor has more paths to it than this node sees, so a reservation could refuse its own writes"
 _NOTES = "hidden-paths"  # a folder of the run directory, with an empty file for each LUN
 _SEVERAL = "several-paths"  # the same for each LUN on which the guest has registered its key by several disks
+
+
+class Unreservable(StrEnum):
+    """The reasons against a reservation that decisions go by. All others are only shown."""
+
+    HIDDEN_PATHS = (
+        "the hypervisor has more paths to it than this node sees, so a reservation could refuse its own writes"
+    )
 
 
 def noted_luns(run_dir: Path) -> list[str]:

@@ -36,7 +36,7 @@ from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.disks.unused import CACHES
 from enforcer.workflow.reservations import joining, leaving
 from enforcer.workflow.reservations._bystanders import BesideBystander, Bystanders
-from enforcer.workflow.reservations._hidden_paths import HIDDEN_PATHS, noted_luns
+from enforcer.workflow.reservations._hidden_paths import Unreservable, noted_luns
 from enforcer.workflow.reservations._named import is_named
 from enforcer.workflow.reservations._withdrawal import withdraw
 from enforcer.workflow.reservations.fitness import Fitness, shut_out_by
@@ -79,8 +79,9 @@ class Reservations:
         multipathd = multipathd or MultipathdSocket()
         self.fitness = Fitness(devices, disks, multipathd, luns)
         self.paths = MapPaths(disks, multipathd, luns.place, self._used, notice=notice)
+        hidden = filter(luns.named, noted_luns(luns.place))
         # LUN -> why it is not reserved, or ""
-        self.trouble: dict[str, str] = dict.fromkeys(filter(luns.named, noted_luns(luns.place)), HIDDEN_PATHS)
+        self.trouble: dict[str, str] = dict.fromkeys(hidden, Unreservable.HIDDEN_PATHS)
         self._recorded: dict[str, str] = {}  # the same, as far as it needs no new audit record
         self._passing: set[str] = set()  # LUNs whose trouble is another node's use without a reservation
         self._beside: dict[str, str] = {}  # LUN -> the bystander that the last look met, or ""; it hinders no eviction
@@ -194,7 +195,8 @@ class Reservations:
         on_luns: dict[str, list[Lease]] = {}
         writing = [lease for lease in leases if lease.mode is not Mode.PR] if self.wanted else []
         for lease in writing:
-            hidden = self.trouble.get(lease.resource.lun) == HIDDEN_PATHS  # a reservation that stands would refuse it
+            # A reservation that stands would refuse it.
+            hidden = self.trouble.get(lease.resource.lun) is Unreservable.HIDDEN_PATHS
             if lease.guarantee is Guarantee.RESERVATION or hidden or self.promised([lease.resource]):
                 on_luns.setdefault(lease.resource.lun, []).append(lease)
         for lun, ours in sorted(on_luns.items()):
@@ -244,7 +246,7 @@ class Reservations:
             if member.evicted:  # the LUN is reserved now
                 self._beside.pop(lun, None)
             self._notice("evict", f"{', '.join(sorted(node for node, _ in victims))} is evicted from {lun}")
-        elif step.why == HIDDEN_PATHS:
+        elif step.why is Unreservable.HIDDEN_PATHS:
             self._troubled(lun, step.why)
         return step
 
@@ -331,7 +333,7 @@ class Reservations:
         shared = any(resource.path for resource in wanted)
         trouble = await self.fitness.against(member, member.ports.kind(shared=shared), volatile=self._luns.volatile)
         if not trouble and member.hidden_paths.found:
-            self._troubled(member.lun, HIDDEN_PATHS)
+            self._troubled(member.lun, Unreservable.HIDDEN_PATHS)
             return ""  # the join tells whether the LUN can be used
         needed = writer = ""
         use = "" if trouble or member.role is Role.WRITER else await self._bystander(member)
@@ -363,10 +365,12 @@ class Reservations:
                 if step.end is End.UNFIT:
                     await self._do_without(member, step, lowered)
                 elif step.end is End.DONE and member.hidden_paths.found and member.seen is not None:
-                    self._troubled(member.lun, HIDDEN_PATHS)
+                    self._troubled(member.lun, Unreservable.HIDDEN_PATHS)
                     is_free = await withdraw(member, member.seen)
                     lowered(member.lun)
-                    step = step if is_free else Step(End.REFUSED, f"{HIDDEN_PATHS}, and its key has stayed")
+                    step = (
+                        step if is_free else Step(End.REFUSED, f"{Unreservable.HIDDEN_PATHS}, and its key has stayed")
+                    )
         except EnforcerError as error:
             return why(error)
         trouble = step.why if step.end is End.REFUSED else await self.paths.after_join(member)

@@ -29,7 +29,7 @@ from enforcer.storage.reservations import is_kept, key_of_node, new_key, same_no
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.reservations import joining, leaving
 from enforcer.workflow.reservations._bystanders import BesideBystander, Bystanders
-from enforcer.workflow.reservations._hidden_paths import HIDDEN_PATHS, HiddenPaths
+from enforcer.workflow.reservations._hidden_paths import HiddenPaths, Unreservable
 from enforcer.workflow.reservations._method import Method
 from enforcer.workflow.reservations.joining import End, Goal, Progress, Step
 from enforcer.workflow.reservations.lun_ports import ABORT_S, UNANSWERED, LunPorts, is_unexecuted, why
@@ -149,7 +149,7 @@ class Membership:
                 report = await self.ports.report()
                 self.seen = report
                 if self.hidden_paths.found and not report.type and self.role is not Role.WRITER:
-                    return Step(End.UNFIT, HIDDEN_PATHS)
+                    return Step(End.UNFIT, Unreservable.HIDDEN_PATHS)
                 if not attempt and report.keys - {self.entry.key if self.entry is not None else 0}:
                     goal = replace(goal, on_paths=await self.ports.keys_on_paths(report.keys))
                 now = replace(goal, me=self.newcomer(kept=any(map(is_kept, all_keys(report)))), in_use=self.in_use())
@@ -181,7 +181,7 @@ class Membership:
                     await asyncio.sleep(WAIT_S)
                     progress = replace(progress, registered=0)
         except _HiddenPathsError:
-            return Step(End.UNFIT, HIDDEN_PATHS)
+            return Step(End.UNFIT, Unreservable.HIDDEN_PATHS)
         except (OSError, EnforcerError) as error:
             return Step(End.UNFIT if self.unable else End.REFUSED, self.unable or why(error))
         finally:

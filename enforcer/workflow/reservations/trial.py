@@ -22,7 +22,7 @@ from enforcer.model.left_keys import clear_command
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Device
 from enforcer.model.roster import Roster
-from enforcer.workflow.reservations._hidden_paths import HIDDEN_PATHS
+from enforcer.workflow.reservations._hidden_paths import Unreservable
 from enforcer.workflow.reservations.joining import foreign
 from enforcer.workflow.reservations.lease_reservations import Reservations, shows
 from enforcer.workflow.reservations.lun_ports import ABORT_S, MOVE_S, why
@@ -173,8 +173,8 @@ class Trial:
             return
         report = await self._ports.report()
         member.hidden_paths.forget()
-        _demand(not member.hidden_paths.look(report, self._me.key, new=True), HIDDEN_PATHS)
-        if trouble.get(member.lun) == HIDDEN_PATHS:
+        _demand(not member.hidden_paths.look(report, self._me.key, new=True), Unreservable.HIDDEN_PATHS)
+        if trouble.get(member.lun) is Unreservable.HIDDEN_PATHS:
             trouble[member.lun] = ""
 
     async def _reserve(self, kind: Kind) -> str:

@@ -20,7 +20,7 @@ from enforcer.model.roster import Member, Role
 from enforcer.storage.reservations import is_kept
 from enforcer.workflow.disks.shutdowns import ShutDown, shut_down_in_time, shut_down_mounts
 from enforcer.workflow.reservations import leaving
-from enforcer.workflow.reservations._hidden_paths import HIDDEN_PATHS
+from enforcer.workflow.reservations._hidden_paths import Unreservable
 from enforcer.workflow.reservations._withdrawal import withdraw
 from enforcer.workflow.reservations.joining import BY_HYPERVISOR
 from enforcer.workflow.reservations.lease_reservations import Reservations
@@ -164,10 +164,10 @@ class Watch:
         key = entry.key if entry is not None else report.holder  # a withdrawal leaves the roster first
         if key not in member.own_keys(report) or not member.hidden_paths.look(report, key):
             return
-        if self._reservations.trouble.get(lun) != HIDDEN_PATHS:
-            self._reservations.trouble[lun] = HIDDEN_PATHS
-            log.warning("%s: no reservation is used: %s", lun, HIDDEN_PATHS)
-            self._notice("unreserved", f"{lun}: no reservation is used: {HIDDEN_PATHS}")
+        if self._reservations.trouble.get(lun) is not Unreservable.HIDDEN_PATHS:
+            self._reservations.trouble[lun] = Unreservable.HIDDEN_PATHS
+            log.warning("%s: no reservation is used: %s", lun, Unreservable.HIDDEN_PATHS)
+            self._notice("unreserved", f"{lun}: no reservation is used: {Unreservable.HIDDEN_PATHS}")
         if report.type != Kind.WEAR or entry is None or BY_HYPERVISOR not in entry.initiators:
             with contextlib.suppress(EnforcerError):
                 await withdraw(member, report)

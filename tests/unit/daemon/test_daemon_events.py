@@ -23,6 +23,7 @@ from enforcer.kernel.abi import EventKind
 from enforcer.model.resource import DevNum
 from enforcer.policy.rules import Defaults, Policy
 from enforcer.storage import mounts
+from enforcer.storage.usage import Usage
 from enforcer.workflow.disks.devices import Devices
 from tools.rig.tables import DictTable
 
@@ -251,12 +252,12 @@ def test_what_was_mounted_before_enforcement_began_is_told(mounting: Mounting) -
     async def scenario() -> None:
         devices: Devices = mounting.node.devices
         mounting.attach(SECOND, "/srv/db")
-        devices.note_use(SECOND, "mounted at /srv/db")
-        devices.note_use(DISK, "held by dm-3")
+        devices.note_use(SECOND, Usage(mounted_at=["/srv/db"]))
+        devices.note_use(DISK, Usage(holders=("dm-3",)))
         await mounting.mounts.look()
         (mounted,) = mounting.mounts.now()
         assert (mounted.dev, mounted.targets, mounted.since) == ("8:16", ("/srv/db",), "")
-        devices.note_use(SECOND, "")
+        devices.note_use(SECOND, Usage())
         await mounting.mounts.look()
         assert not mounting.mounts.now()
 
@@ -331,7 +332,7 @@ def test_what_goes_on_while_the_gate_is_loaded_anew_is_not_gone(mounting: Mounti
         await mounting.mount(0xA)
         mounting.mounts._keep()
         mounting.node.tables.supers.clear()
-        mounting.node.devices.note_use(SECOND, "mounted at /srv/db")
+        mounting.node.devices.note_use(SECOND, Usage(mounted_at=["/srv/db"]))
         mounting.start()
         await mounting.mounts.begin()
         (still,) = mounting.mounts.now()

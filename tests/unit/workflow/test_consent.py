@@ -97,6 +97,8 @@ def test_a_lun_that_other_nodes_see_is_leased_of_a_store_for_one_node_only_if_th
     verdict = both.judge()
     assert refuses(verdict) and node.store.calls == []
     assert (verdict.reason, "etcd" in verdict.remedy) == ("no lease store for a multi-attached device", True)
+    both.view.opinions = [replace(NO_OBJECTION, remedy="start it by the cluster")]
+    assert both.judge().remedy == f"{verdict.remedy}; start it by the cluster"
     both.view.opinions = [VOUCHES]
     assert both.judge().effect is Effect.PERMIT
 

@@ -36,6 +36,7 @@ from enforcer.model.intent import Effect
 from enforcer.model.pools import PoolKind
 from enforcer.policy.rules import Defaults, Implicit, RuleMode
 from enforcer.storage import paths
+from enforcer.storage.usage import Usage
 from enforcer.workflow.disks import unused
 from enforcer.workflow.disks.known import widened
 from enforcer.workflow.disks.pool_members import PoolMember
@@ -246,7 +247,7 @@ def with_unknown_allowed(host):
 def uncounted(host):
     host.count("dm-0", 0)
     host.process(1, "systemd", 1, "dm-0")
-    host.devices.note_use(host.numbers["dm-0"], "mounted at /dm-0")
+    host.devices.note_use(host.numbers["dm-0"], Usage(mounted_at=["/dm-0"]))
 
 
 def without_room_for_the_note(host):

@@ -14,6 +14,7 @@ from lab_node import A1, DISK, ME, PART, PART2, SECOND, B, Node, run
 from enforcer.kernel.abi import GuardState
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Denied, Guarantee, Lease, Standing
+from enforcer.storage.usage import Usage
 from tools.rig.disks import Does
 
 
@@ -74,7 +75,7 @@ def test_a_lease_that_promises_a_reservation_is_not_usable_without_one(node: Nod
     async def scenario() -> None:
         node.store.records[B, ME.node] = replace(node.store.hold(B, ME), guarantee=Guarantee.RESERVATION)
         assert "its reservation" in (await node.refused(node.there[SECOND])).reason
-        node.devices.note_use(SECOND, "mounted at /srv")
+        node.devices.note_use(SECOND, Usage(mounted_at=["/srv"]))
         node.leases.mark_uncounted(node.devices.known[SECOND].device)
         assert node.state(SECOND) is GuardState.FREE
 

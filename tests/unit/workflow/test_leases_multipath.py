@@ -47,7 +47,7 @@ def test_a_map_that_was_in_use_before_keeps_the_lease_without_its_paths(node: No
     async def scenario() -> None:
         multipath(node)
         node.used[MAP] = Usage(mounted_at=["/srv"])
-        node.devices.note_use(MAP, "mounted at /srv")
+        node.devices.note_use(MAP, Usage(mounted_at=["/srv"]))
         assert await node.leases.take_in_use(node.devices.known[MAP].device, budget_s=LONG_S) is None
         for gone in (SECOND, PATH2):
             del node.there[gone]
@@ -194,7 +194,7 @@ def test_a_map_gets_a_path_without_a_lease_unless_a_use_has_none(node, used, use
         if use == "leased":
             await node.take(node.there[used])
         if use == "found":
-            node.devices.note_use(used, "mounted at /srv")
+            node.devices.note_use(used, Usage(mounted_at=["/srv"]))
         node.count(used, uses=int(use in ("leased", "counted")))
         assert await carries(node, PATH2) is answer
 

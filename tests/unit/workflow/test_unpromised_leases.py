@@ -72,7 +72,7 @@ def test_a_use_keeps_its_adopted_lease_and_the_keeper_sees_it(full: Node, is_cou
     full.count(SECOND, uses=int(is_counted))
     full.build()
     if not is_counted:
-        full.devices.note_use(SECOND, "mounted at /srv")
+        full.devices.note_use(SECOND, Usage(mounted_at=["/srv"]))
     run(full.leases.adopt())
     for _ in range(2):
         assert used(full.tables, cut=lambda: frozenset(full.there) - {SECOND})

@@ -141,7 +141,7 @@ def test_a_use_from_before_the_gate_has_the_waiver_while_it_can_write(
     court: Court, node: Node, writers: set[DevNum]
 ) -> None:
     mounted = node.used[SECOND] = Usage(mounted_at=["/srv"])
-    node.devices.note_use(SECOND, mounted.sentence())
+    node.devices.note_use(SECOND, mounted)
     assert run(node.leases.take_in_use(node.devices.known[SECOND].device, budget_s=5)) is None
     _lose_store(node)
     assert _permitted(court)
@@ -162,13 +162,13 @@ def test_who_says_whether_a_passed_deadline_is_waived() -> None:
 
 
 @pytest.mark.parametrize("read_only", [False, True])
-@pytest.mark.parametrize("sentence", ["it is mounted", "mounted at /srv/copy (read-only)"])
+@pytest.mark.parametrize("place", ["/srv", "/srv/copy (read-only)"])
 def test_no_word_tells_whether_a_use_from_before_the_gate_writes(
-    court: Court, node: Node, writers: set[DevNum], sentence: str, read_only: bool
+    court: Court, node: Node, writers: set[DevNum], place: str, read_only: bool
 ) -> None:
-    used = node.used[SECOND] = Usage(mounted_at=["/srv"], read_only=read_only)
-    node.devices.note_use(SECOND, sentence, replace(used, read_only=not read_only))
-    node.devices.note_use(SECOND, sentence, used)  # a remount
+    used = node.used[SECOND] = Usage(mounted_at=[place], read_only=read_only)
+    node.devices.note_use(SECOND, replace(used, read_only=not read_only))
+    node.devices.note_use(SECOND, used)  # a remount
     device = node.devices.known[SECOND].device
     assert device.used_by_mount and node.tables.unwritten.get(SECOND.to_kernel()) is None
     assert run(node.leases.take_in_use(device, budget_s=5)) is None
