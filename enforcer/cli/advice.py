@@ -13,6 +13,7 @@ _WORD = r"""(?>(?:"'"|'[^']*'|[^\s;,])+)"""
 _COMMAND = re.compile(
     rf"(?:enforcer fence confirm|kubectl taint node) ({_WORD}) (?:--boot-id |node.kubernetes.io/out-of-service=){_WORD}"
 )
+_FENCES = re.compile("fence confirm|kubectl taint")
 _THEN = "and only then:"
 
 
@@ -23,7 +24,7 @@ def warning(node: str) -> str:
 
 def offers_confirm(text: str) -> bool:
     """True if the text holds the whole command."""
-    return ("fence confirm" in text or "kubectl taint" in text) and _COMMAND.search(text) is not None
+    return _FENCES.search(text) is not None and _COMMAND.search(text) is not None
 
 
 def is_warning(line: str) -> bool:
@@ -48,9 +49,9 @@ def lines(text: str, *, warned: bool = False) -> list[str]:
 
 
 def warning_for(hint: str) -> str:
-    """The warning for a hint that stays in one piece; "" if it does not name the command."""
+    """The warning for a hint that stays in one piece; "" if it names neither command."""
     nodes = dict.fromkeys(command[1] for command in _COMMAND.finditer(hint))
-    return warning(" and ".join(nodes) or "the node") if "fence confirm" in hint else ""
+    return warning(" and ".join(nodes) or "the node") if _FENCES.search(hint) else ""
 
 
 def of_hint(hint: str) -> list[str]:
@@ -58,11 +59,11 @@ def of_hint(hint: str) -> list[str]:
 
     A hint may come from a daemon of any version, so only the command itself tells that it needs the warning.
     """
-    fences = re.search("fence confirm|kubectl taint", hint)
-    if not (fences and (said := warning_for(hint))):
+    fences = _FENCES.search(hint)
+    if not fences:
         return [f"hint: {hint}"] if hint else []
     before, _, lead = hint[: fences.start()].rpartition("; ")
-    return [*of_hint(before), said, f"hint: {lead}{hint[fences.start() :]}"]
+    return [*of_hint(before), warning_for(hint), f"hint: {lead}{hint[fences.start() :]}"]
 
 
 def left_reservation(told: Mapping[str, object]) -> str:

@@ -130,3 +130,10 @@ def test_who_goes_by_what_a_disagreement_is_about_and_not_by_its_words(daemon: D
     assert [each for each in said if f"! {each}" in shown] == said[1:]
     main(["who", "sdb1", "--json", "--socket", str(daemon.path)])
     assert json.loads(printed(capsys))["disagreements"] == said[:3]
+
+
+def test_a_hint_that_offers_only_the_taint_gets_the_warning() -> None:
+    taint = "kubectl taint node node-1 node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
+    warning = "make sure that node-1 is off or cut off from the storage, and only then:"
+    assert advice.of_hint(f"look at node-1; or: {taint}") == ["hint: look at node-1", warning, f"hint: or: {taint}"]
+    assert advice.of_hint("kubectl get nodes") == ["hint: kubectl get nodes"]
