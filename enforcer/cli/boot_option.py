@@ -51,7 +51,7 @@ def _add_bpf(active: str, options: Namespace, output: Output) -> tuple[str, ...]
     if os.geteuid():
         raise PermissionRefused("only root may change the boot loader's settings", hint=f"sudo {_AGAIN}")
     if not options.yes:
-        _ask(shown)
+        shown.require_yes("Run them?", hint=f"{_AGAIN} --yes")
     for command in change.commands:
         _run(command)
     os.sync()  # a reset may follow
@@ -59,14 +59,6 @@ def _add_bpf(active: str, options: Namespace, output: Output) -> tuple[str, ...]
         hint = f"see what overrides the settings of {change.loader}, and add {change.option} there"
         raise EnforcerError("the commands have run, but the boot entries lack the option", hint=hint)
     return change.commands
-
-
-def _ask(output: Output) -> None:
-    if not (sys.stdin and sys.stdin.isatty()):
-        raise UsageError("nothing was changed, because there is no terminal to ask on", hint=f"{_AGAIN} --yes")
-    output.prompt("Run them? [yes/no] ")
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-        raise EnforcerError("nothing was changed")
 
 
 def _run(command: str) -> None:

@@ -73,8 +73,7 @@ class ClearKeys:
             self._output.line(_OF_OTHERS)
         if answers is not None:
             which = "these keys" if keys == all_keys(report) else "those of this node"
-            self._output.prompt(f"Remove {which}? [yes/no] ")
-            if answers.readline().strip().lower() not in ("y", "yes"):
+            if not self._output.confirm(f"Remove {which}?", answers=answers):
                 raise EnforcerError("no key was removed", hint="--yes answers the question for a script")
             self._refuse_use()
         try:

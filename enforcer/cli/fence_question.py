@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import TextIO
 
 from enforcer._control_client import Client
 from enforcer.audit.loose import mapping, mappings, text
@@ -19,14 +18,13 @@ from enforcer.model.volumes import WISHES
 MOST_LEASES = 20
 
 
-def ask(client: Client, node: str, boot_id: str, output: Output, answers: TextIO) -> None:
+def ask(client: Client, node: str, boot_id: str, output: Output) -> None:
     """Return if the administrator says yes. Raises EnforcerError."""
     name = for_terminal(node)
     for line in (*_would_free(client.ask("who"), node, boot_id), _last_heard(client, node, boot_id)):
         output.line(line)
     output.line(f"If {name} still writes, or is only paused, this destroys the filesystems on these devices.")
-    output.prompt(f"Have you seen that {name} is off or cut off from the storage? [yes/no] ")
-    if answers.readline().strip().lower() not in ("y", "yes"):
+    if not output.confirm(f"Have you seen that {name} is off or cut off from the storage?"):
         raise EnforcerError("nothing was confirmed")
 
 

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Mapping
 
 from enforcer.cli import advice
-from enforcer.model.errors import PrerequisiteMissing
+from enforcer.model.errors import EnforcerError, PrerequisiteMissing, UsageError
 from enforcer.model.escape import to_json
 
 TYPE_CHECKING = False  # typing itself would take a third of an interpreter's start
@@ -64,10 +64,18 @@ class Output:
             else:
                 self.console.print(indent * text.startswith(" ") + line, style=style)
 
-    def prompt(self, question: str) -> None:
-        """A question whose answer follows on the same line."""
-        self._stream.write(question)
+    def confirm(self, question: str, *, choices: str = "yes/no", answers: TextIO | None = None) -> bool:
+        """Ask a question, and read one line of ``answers`` or the standard input. Only "y" and "yes" agree."""
+        self._stream.write(f"{question} [{choices}] ")
         self._stream.flush()
+        return (answers or sys.stdin).readline().strip().lower() in ("y", "yes")
+
+    def require_yes(self, question: str, *, hint: str = "add --yes") -> None:
+        """Ask on the terminal before a change. Raises UsageError without one, and EnforcerError unless it agrees."""
+        if not (sys.stdin and sys.stdin.isatty()):
+            raise UsageError("nothing was changed, because there is no terminal to ask on", hint=hint)
+        if not self.confirm(question):
+            raise EnforcerError("nothing was changed")
 
     @property
     def console(self) -> Console:

@@ -85,7 +85,7 @@ def run(options: Namespace, output: Output, services: Services | None = None) ->
     for warning in filter(None, warnings):
         shown.line(f"Warning: {for_terminal(warning, 2048)}", at_once=True)
     if not options.yes:
-        _ask(shown)
+        shown.require_yes("Take them?")
         agreed = steps
         steps = _plan(device, options, settings.load(as_written=True), services).steps  # an answer can take hours
         if steps != agreed:
@@ -223,14 +223,6 @@ def _show(steps: Sequence[Step], node: str, output: Output) -> None:
             output.line(f"           {for_terminal(line, 4096)}")
     output.line("Guarded disks are refused until this node has joined. The watchdog resets it if sanlock hangs.")
     output.line("A reservation also shuts out machines that do not run mount-enforcer.", at_once=True)
-
-
-def _ask(output: Output) -> None:
-    if not (sys.stdin and sys.stdin.isatty()):
-        raise UsageError("nothing was changed, because there is no terminal to ask on", hint="add --yes")
-    output.prompt("Take them? [yes/no] ")
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-        raise EnforcerError("nothing was changed")
 
 
 @contextlib.contextmanager

@@ -126,8 +126,7 @@ def offer_to_stop(protection: Protection, shown: Output) -> None:
     if sys.stdin and sys.stdin.isatty():
         for line in (*(each.what for each in protection.idle), f"Nothing uses that here. This stops it: {commands}"):
             shown.line(for_terminal(line, 4096), at_once=True)
-        shown.prompt("Run it? [yes/no] ")
-        if sys.stdin.readline().strip().lower() in ("y", "yes"):
+        if shown.confirm("Run it?"):
             return
     raise _refusal([Stop(each.what, f"it is idle here, so add --yes, or run: {commands}") for each in protection.idle])
 

@@ -18,7 +18,7 @@ from enforcer.install.pair.services import Runner, run_command
 from enforcer.install.ungated import _is_alone, switch_in
 from enforcer.linux._switch import booted_off, start_advice
 from enforcer.linux.distribution import text_of
-from enforcer.model.errors import EnforcerError, Exit, PermissionRefused, UsageError
+from enforcer.model.errors import EnforcerError, Exit, PermissionRefused
 from enforcer.model.escape import for_terminal
 from enforcer.model.findings import some
 from enforcer.settings import Settings
@@ -51,7 +51,7 @@ def switch(options: Namespace, output: Output, disks: DiskAccess, runner: Runner
         shown.line("Without the gate:")
         say(warnings, "- ")
         if not options.yes:
-            _ask(shown)
+            shown.require_yes("Switch the gate off?")
         say(gate.off(), "note: ")
         shown.line("The gate is off" + ("." if booted_off(disks.root) else " until enforcer on, or the next boot."))
     elif booted_off(disks.root):
@@ -79,11 +79,3 @@ def _warnings(chosen: Settings, gate: Switch, root: Path) -> Iterator[str]:
     yield "Pacemaker, the kubelet and udev still start disks."
     if cut := gate.cut_disks():
         yield f"This node has cut off {some(cut, 50)}. To use that, {BOOT_WITHOUT_GATE}."
-
-
-def _ask(shown: Output) -> None:
-    if not (sys.stdin and sys.stdin.isatty()):
-        raise UsageError("nothing was changed, because there is no terminal to ask on", hint="add --yes")
-    shown.prompt("Switch the gate off? [yes/no] ")
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-        raise EnforcerError("nothing was changed")

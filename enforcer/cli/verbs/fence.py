@@ -40,7 +40,7 @@ def run(options: Namespace, output: Output) -> int:
     ):
         from enforcer.cli import fence_question
 
-        fence_question.ask(client, options.node, options.boot_id, output, sys.stdin)
+        fence_question.ask(client, options.node, options.boot_id, output)
     request = {"node": options.node, "boot_id": options.boot_id, "force": options.force}
     data = client.ask("fence-confirm", request)
     if options.json:

@@ -67,7 +67,7 @@ def run(options: Namespace, output: Output) -> int:
     asks = not options.confirm and not options.json and sys.stdin.isatty() and sys.stdout.isatty()
     if asks:
         _show(plan, mention, options, output)
-        if plan.in_the_way or not _yes():
+        if plan.in_the_way or not output.confirm("Do this?", choices="y/N"):
             return Exit.FAILURE
         digest = plan.digest
         planned = _plan(options)
@@ -137,13 +137,6 @@ def _scene() -> Scene:
 
     pids, mounts = uses.processes_and_mounts(Path("/"))
     return Scene(mounts, pids)
-
-
-def _yes() -> bool:
-    try:
-        return input("Do this? [y/N] ").strip().lower() in ("y", "yes")
-    except EOFError:
-        return False
 
 
 def _carry_out(planned: _Planned, mention: _Mention, options: Namespace, output: Output) -> int:
