@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import subprocess
 
+from enforcer.linux.run import systemctl
+
 FSCK = "/usr/lib/systemd/systemd-fsck"
 
 
@@ -19,11 +21,11 @@ class Systemd:
 
     def manager_comes(self) -> bool:
         """True if Pacemaker runs, or its start is due."""
-        return bool(self._show("pacemaker.service", "Job")) or self._systemctl("is-active", "pacemaker") == "active"
+        return bool(self._show("pacemaker.service", "Job")) or systemctl("is-active", "pacemaker") == "active"
 
     def is_booting(self) -> bool:
         """True while jobs of the boot are left."""
-        return self._systemctl("is-system-running") in ("initializing", "starting")
+        return systemctl("is-system-running") in ("initializing", "starting")
 
     def let_boot_go_on(self, *, holds_target: bool) -> bool:
         """End the wait of logins, and of remote-fs.target if the mount holds that up. Returns whether it did.
@@ -32,14 +34,14 @@ class Systemd:
         """
         target, logins = (self._show(unit, "Job") for unit in ("remote-fs.target", "systemd-user-sessions.service"))
         if target and holds_target:
-            self._systemctl("cancel", target)
+            systemctl("cancel", target)
         if logins and self._show("home.mount", "Job"):  # logins wait for this one by name
-            self._systemctl("start", "--no-block", "--job-mode=ignore-dependencies", "systemd-user-sessions.service")
+            systemctl("start", "--no-block", "--job-mode=ignore-dependencies", "systemd-user-sessions.service")
         return bool(target) and holds_target
 
     def state_in_job(self, unit: str) -> str:
         """Tell the state of a unit whose start or stop is due or under way; "" for any other."""
-        lines = self._systemctl("show", "--property", "Job,ActiveState", unit).splitlines()
+        lines = systemctl("show", "--property", "Job,ActiveState", unit).splitlines()
         told = dict(line.partition("=")[::2] for line in lines)
         return told.get("ActiveState", "") if told.get("Job") else ""
 
@@ -56,8 +58,4 @@ class Systemd:
         return subprocess.Popen([FSCK, device])
 
     def _show(self, unit: str, name: str) -> str:
-        return self._systemctl("show", "--value", "--property", name, unit)
-
-    @staticmethod
-    def _systemctl(*arguments: str) -> str:
-        return subprocess.run(["systemctl", *arguments], stdout=subprocess.PIPE, text=True).stdout.strip()
+        return systemctl("show", "--value", "--property", name, unit)

@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import shlex
-import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -26,6 +25,7 @@ from enforcer.cluster.sanlock import records
 from enforcer.cluster.sanlock.area import Area
 from enforcer.cluster.sanlock.client import SOCKET, SanlockDaemon, Space, meaning
 from enforcer.keeper.watchdog_hold import Sight
+from enforcer.linux.run import systemctl
 from enforcer.lost.files import read_promises
 from enforcer.lost.named import read_named
 from enforcer.model.errors import EnforcerError
@@ -75,15 +75,15 @@ class LockSpaces:
 
     def leave_at_shutdown(self, wait_s: float = _WAIT_S) -> None:
         """Wait for the last lease, stop enforcerd, and leave. Do nothing unless the system shuts down."""
-        if _systemctl("is-system-running") != "stopping" or not (spaces := self._joined()):
+        if systemctl("is-system-running") != "stopping" or not (spaces := self._joined()):
             return
         end_s = time.monotonic() + wait_s
-        while self._holds(spaces) and time.monotonic() < end_s and _systemctl("is-active", "enforcerd") == "active":
+        while self._holds(spaces) and time.monotonic() < end_s and systemctl("is-active", "enforcerd") == "active":
             time.sleep(_POLL_S)
         self._check_free(spaces)
         # enforcerd starts before sanlock, so its own stop job waits for this unit. This mode lets that job run now.
-        subprocess.run(["systemctl", "stop", "--job-mode=ignore-dependencies", "enforcerd"])
-        if _systemctl("is-active", "enforcerd") not in ("inactive", "failed"):
+        systemctl("stop", "--job-mode=ignore-dependencies", "enforcerd")
+        if systemctl("is-active", "enforcerd") not in ("inactive", "failed"):
             raise EnforcerError("this node stays in sanlock's lock space, because enforcerd has not stopped")
         self.leave()
 
@@ -128,10 +128,6 @@ class LockSpaces:
 def _by_hand(space: Space) -> str:
     device = space.device.replace(":", r"\:")
     return shlex.join(["sanlock", "client", "rem_lockspace", "-s", f"{space.name}:{space.host_id}:{device}:0"])
-
-
-def _systemctl(*words: str) -> str:
-    return subprocess.run(["systemctl", *words], stdout=subprocess.PIPE, text=True).stdout.strip()
 
 
 def _main() -> int:

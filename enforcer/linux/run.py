@@ -45,3 +45,8 @@ def run_unkilled(command: Sequence[str], within_s: float, *, env: Mapping[str, s
             child.returncode = 0  # Python would warn of a child that is left alone
             raise
         return code, os.pread(said.fileno(), keep, 0)
+
+
+def systemctl(*arguments: str) -> str:
+    """Run systemctl without a time limit, and return its output, whatever its exit code. Raises OSError."""
+    return subprocess.run(["systemctl", *arguments], stdout=subprocess.PIPE, text=True).stdout.strip()
