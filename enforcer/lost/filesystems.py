@@ -12,7 +12,7 @@ import contextlib
 import fcntl
 import os
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from enforcer.linux import mountinfo
@@ -51,10 +51,11 @@ def shut_down(dev: str, path: str) -> bool:
     return descriptor is not None
 
 
-def sync(dev: str, path: str) -> bool:
-    """Write the filesystem at ``path`` out if it is the one on ``dev``; False if it is not. Raises OSError."""
-    from enforcer.linux.syncfs import syncfs  # the revoker needs no ctypes
+def sync(dev: str, path: str, syncfs: Callable[[int, str], None]) -> bool:
+    """Write the filesystem at ``path`` out if it is the one on ``dev``; False if it is not. Raises OSError.
 
+    The caller brings ``syncfs``, because it needs ctypes, which the revoker must not load.
+    """
     with _opened(dev, path) as descriptor:
         if descriptor is not None:
             syncfs(descriptor, path)

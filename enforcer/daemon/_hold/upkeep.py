@@ -16,6 +16,7 @@ from enforcer._hold.listing import COMMAND, LIST, SCRIPT, Listing
 from enforcer._hold.survey import Seen, Survey
 from enforcer._next_boot import layers, note
 from enforcer._next_boot.boot import Boot
+from enforcer.cluster.manager.pacemaker_configuration import read_stored
 from enforcer.cluster.store import Telling
 from enforcer.cluster.view import ClusterView, Use
 from enforcer.daemon._hold import notes
@@ -241,8 +242,6 @@ class Upkeep:
         """A node is often upgraded and rebooted while its Pacemaker is stopped. Not for the loop."""
         if not self._node.site.pacemaker:
             return None
-        from enforcer.cluster.manager.pacemaker_configuration import read_stored  # only such a node loads it
-
         return read_stored(self._root) if resources is None else resources
 
     async def _survey(self) -> tuple[Survey, Boot]:

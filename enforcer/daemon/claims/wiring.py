@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 
+from enforcer.cluster.manager.pacemaker_configuration import read_stored
 from enforcer.daemon._cib_disks.watch import CibWatch
 from enforcer.daemon.claims.claimant import Claimant
 from enforcer.daemon.claims.signs import Signs
@@ -24,8 +25,6 @@ def make_signs(base: Base, devices: Devices, cib: CibWatch) -> Signs:
     async def managed() -> list[Device]:
         if base.settings.cluster.view is not ViewKind.PACEMAKER and not await asyncio.to_thread(has_pacemaker):
             return []
-        from enforcer.cluster.manager.pacemaker_configuration import read_stored  # only such a node loads it
-
         resources = cib.last_heard if cib.last_heard is not None else await asyncio.to_thread(read_stored, root)
         return await cib.named(resources) if resources else []
 

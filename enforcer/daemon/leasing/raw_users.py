@@ -20,6 +20,8 @@ from enforcer.lost import nvme, removals
 from enforcer.lost.removals import Kind, Removal
 from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import Device, DevNum
+from enforcer.revoker.controls import Controls
+from enforcer.revoker.ways import way_of
 from enforcer.storage import dmtable, read_only
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.lvm import tables
@@ -100,9 +102,6 @@ class RawUsers:
         return {dev for dev, processes in self._writers().items() if any(processes)}  # 0 is the kernel
 
     def _sever(self, lun: str, device: Device) -> None:
-        from enforcer.revoker.controls import Controls  # most daemons never need them
-        from enforcer.revoker.ways import way_of
-
         with contextlib.closing(way_of(device.name, Controls(self._disks.root), lambda job: job())) as way:
             for address in way.addresses():
                 self._note(Removal(device.name, way.kind, address, (lun,), evicted=True))

@@ -12,6 +12,7 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
+from enforcer.linux.syncfs import syncfs
 from enforcer.lost import filesystems
 from enforcer.model.resource import DevNum
 
@@ -34,7 +35,7 @@ def sync_mounts(root: Path, devices: list[DevNum]) -> None:
     left = set(map(str, devices))
     for dev, path in filesystems.reachable(tuple(left), root):
         with contextlib.suppress(OSError):
-            if dev in left and filesystems.sync(dev, path):
+            if dev in left and filesystems.sync(dev, path, syncfs):
                 left.remove(dev)
     if left:
         os.sync()
