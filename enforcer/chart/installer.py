@@ -25,6 +25,7 @@ from enforcer.install.pair.services import Runner
 from enforcer.linux._switch import is_off
 from enforcer.model.errors import EnforcerError
 from enforcer.model.places import DETACHED
+from enforcer.model.versions import UPGRADE_FIRST, is_too_old
 from enforcer.settings import Paths
 
 VALUES = f"{places.RUN}/values.json"
@@ -72,6 +73,9 @@ def install(host: Host, tree: str, wanted: Values) -> None:
     root = host.root
     trees = Trees(root)
     planned = configuration.plan(root, wanted)
+    if is_too_old(trees.current()) and root.at(planned.chosen.paths.bpffs).is_dir():
+        installed = trees.current().partition("-")[0]
+        raise EnforcerError(f"this version cannot replace {installed} while its gate is loaded", hint=UPGRADE_FIRST)
     if host.has_newer_tables(Path(planned.chosen.paths.bpffs)):
         detach = package.detach_command(root.at(planned.chosen.paths.run_dir))
         hint = f"upgrade the release again; or drain this node with kubectl, and run there: {detach}"

@@ -105,7 +105,7 @@ def restart_all() -> bool:
         _say(f"fix it, and then run: {RESTART}")
         return False
     if has_newer_tables(Path(paths.bpffs)):
-        _say("no service was restarted, because this version cannot take over the kernel's tables of a newer one")
+        _say("no service was restarted, because this version cannot take over the kernel's tables of another one")
         _say(f"run: {detach_command(Path(paths.run_dir))} && {RESTART} && systemctl start enforcerd")
         return False
     # One after the other, because the revoker ends only while the keeper runs. The pinned programs go on refusing.

@@ -25,6 +25,7 @@ from enforcer.kernel.libbpf import KernelError, library
 from enforcer.kernel.tables import Table, Tables, start_ticks
 from enforcer.linux.presence import exists
 from enforcer.model.errors import EnforcerError, Exit
+from enforcer.model.versions import UPGRADE_FIRST
 
 log = logging.getLogger(__name__)
 CGROUP_ROOT = Path("/sys/fs/cgroup")
@@ -130,7 +131,10 @@ def load(path: Path, pins: Path | None, used_numbers: int = 0) -> Attached:
         return Attached(pinned.open_all(pins / "maps"), pinned.open_all(pins / "programs"), pins, True)
     with pinned.opened(pins / "maps") as old:
         if pins.exists() and not upgrade.is_understood(old):
-            raise StalePins(f"{pins} holds the tables of a newer version, or only a part of them", hint=pinned.DETACH)
+            raise StalePins(
+                f"{pins} holds the tables of a newer version, of one before 0.6.0, or only a part of them",
+                hint=f"from an older version, {UPGRADE_FIRST}; or {pinned.DETACH}",
+            )
         shared = {name: old[name] for name in upgrade.SHARED if name in old}
         attached = _load_and_attach(_checked(path), shared, 0 if old else used_numbers)
         try:
@@ -138,7 +142,6 @@ def load(path: Path, pins: Path | None, used_numbers: int = 0) -> Attached:
                 if holes := [hook.program for hook in hooks.plan().attach if hook.program not in attached.programs]:
                     raise StalePins(f"{path} lacks {', '.join(holes)}, so the pinned programs stay", hint="make build")
                 upgrade.hand_over_counts(old, attached.programs["take_over_count"])
-                upgrade.doubt_caches(old, attached.maps)
             else:
                 Tables(attached.maps).configure()  # it says which ABI this is
             links = {name: library().call("bpf_link__fd", link) for name, link in attached._links.items()}

@@ -14,9 +14,9 @@ from collections.abc import Mapping
 
 from enforcer.kernel import abi
 from enforcer.kernel.libbpf import KernelError, run_program
-from enforcer.kernel.tables import Present, Table
+from enforcer.kernel.tables import Table
 
-OLDEST_ABI = 8  # from this one on, the shared tables have had the same layout
+OLDEST_ABI = 14  # that of 0.6.0
 SHARED = (
     *("config", "deadline", "guard", "fstypes", "short_types", "selves", "unlocked", "refused", "unwritten"),
     "readers",
@@ -38,14 +38,6 @@ def is_understood(old: Mapping[str, int]) -> bool:
         return False
     config = Table(old["config"], _AnyConfig, "config").get(0)
     return config is not None and OLDEST_ABI <= config.abi <= abi.ABI
-
-
-def doubt_caches(old: Mapping[str, int], new: Mapping[str, int]) -> None:
-    """Note that any device may have dirty pages which was in use under a gate that did not look. Raises KernelError."""
-    if "unwritten" not in old:
-        unwritten = Table(new["unwritten"], Present, "unwritten")
-        for dev in Table(old["ledger"], abi.Ledger, "ledger").each_key():
-            unwritten.put(dev, Present())
 
 
 def hand_over_counts(old: Mapping[str, int], program: int) -> None:

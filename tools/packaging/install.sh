@@ -19,6 +19,10 @@ if [ -f "$root/usr/sbin/enforcer" ] && [ ! -L "$root/usr/sbin/enforcer" ]; then
     exit 1
 fi
 
+# shellcheck source=tools/packaging/too-old.sh
+. "$here/tools/packaging/too-old.sh"
+refuse_too_old "$root"
+
 # A virtual environment in /usr or /usr/local would take the place of the system's Python for everybody.
 case $(realpath -ms -- "$PREFIX") in
 / | /usr) shared=yes ;;

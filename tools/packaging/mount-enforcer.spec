@@ -32,6 +32,9 @@ mv %{buildroot}/usr/share/zsh/vendor-completions %{buildroot}/usr/share/zsh/site
 
 %pre
 # @CHART@
+# @TOO_OLD@
+refuse_too_old ""
+
 %posttrans
 # rpm does not own the bytecode, so that of an earlier version stays, and with it the directories of its packages.
 find %{our_modules} -name __pycache__ -prune -exec rm -rf {} +

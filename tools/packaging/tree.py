@@ -81,7 +81,7 @@ def write_packed(path: Path, data: bytes) -> None:
 def script(source: Path) -> str:
     """Read a script of a package, and put in the parts that both packages share."""
     text = source.read_text()
-    for mark, name in {"DOWNGRADE": "downgrade.sh", "CHART": "chart-node.sh"}.items():
+    for mark, name in {"DOWNGRADE": "downgrade.sh", "CHART": "chart-node.sh", "TOO_OLD": "too-old.sh"}.items():
         part = Path(__file__).with_name(name).read_text().partition("\n")[2]
         text = text.replace(f"# @{mark}@\n", part.replace("@VERSION@", __version__) + "\n")
     return text

@@ -131,6 +131,18 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     return Node(tmp_path)
 
 
+@pytest.mark.parametrize(
+    ("old", "has_gate", "replaced"), [("0.5.0-ab", True, False), ("0.5.0-ab", False, True), ("0.6.0-ab", True, True)]
+)
+def test_a_version_before_0_6_stays_while_its_gate_is_loaded(node: Node, old, has_gate, replaced) -> None:
+    node.visit(old)
+    if has_gate:
+        node.root.at(settings.Paths().bpffs).mkdir(parents=True)
+    message = node.visit("0.7.0-cd")[2]
+    assert node.trees.current() == ("0.7.0-cd" if replaced else old)
+    assert ("upgrade all nodes to 0.6.0 first" in message) != replaced
+
+
 def test_a_new_node_enforces_and_needs_nothing_of_ours_below_usr(node: Node) -> None:
     assert node.visit()[:2] == (Next.REST, "Installed")
     assert node.commands[-2] == "enforcer setup --kubernetes"

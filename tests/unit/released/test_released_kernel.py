@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Today's daemon can take over the kernel tables of releases since 0.2.0. Their source is kept for upgrade tests."""
+"""Today's daemon can take over the kernel tables of releases with its ABI. Their source is kept for upgrade tests."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 from released_tables import layout, tables
-from released_versions import V0_2, V0_2B, V0_3, V0_4, V0_5, V0_6, Version, still
+from released_versions import V0_3, V0_4, V0_5, V0_6, Version, still
 
 from enforcer.kernel import abi, upgrade
 from tools.packaging import bpf
 
 _COPIED = ("uses", "ledger")  # an upgrade copies the counts from these tables
-THEIR_STRUCTS = "config deadline guard self event missing stats super close param params use ledger"
-_ABIS = ((V0_2, 11), (V0_2B, 13), (V0_3, 14), (V0_4, 14), (V0_5, 14), (V0_6, 14))
+THEIR_STRUCTS = "config deadline guard self event missing stats super close param params use ledger reader"
+_ABIS = ((V0_3, 14), (V0_4, 14), (V0_5, 14), (V0_6, 14))
 _each_build = pytest.mark.parametrize("version", [version for version, _ in _ABIS], ids=str)
 
 
@@ -40,7 +40,7 @@ def test_what_both_gates_share_has_the_layout_that_it_had(version: Version) -> N
     """A new ABI may change the other structs. Under the old number, nothing may change."""
     now = layout()
     before = version.load("tables.json")
-    names = THEIR_STRUCTS.split() + (["reader"] if "readers" in before["shared"] else [])
+    names = THEIR_STRUCTS.split()
     shared = {name: before["structs"][name] for name in (f"enf_{each}" for each in names)}
     assert still(now["structs"], shared) == shared
     assert before["numbers"].items() <= now["numbers"].items()

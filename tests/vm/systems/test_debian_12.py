@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A Debian 12 node goes from ``make install`` of version 0.1.0 to the package, and then to the Python of Debian 13."""
+"""A Debian 12 node goes from ``make install`` of version 0.6.0 to the package, and then to the Python of Debian 13."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ def site() -> Iterator[Site]:
 
 
 def test_the_package_takes_over_from_make_install_while_a_filesystem_is_mounted(site: Site, tmp_path: Path) -> None:
-    wheel = server.bring_wheel(site.node, variants.released(tmp_path))
+    wheel = server.bring_wheel(site.node, variants.released_0_6(tmp_path))
     site.node.put("/root/old.tar", subprocess.check_output(["tar", "-cC", tmp_path, "."]))
     site.sh("mkdir /root/old && tar -xf /root/old.tar -C /root/old")
-    site.node.run(f"/root/old/tools/install.sh {wheel}", 900, check=True, env=server.MAKE_INSTALL)
+    site.node.run(f"/root/old/tools/packaging/install.sh {wheel}", 900, check=True, env=server.MAKE_INSTALL)
     site.configure()
-    site.node.put("/etc/fstab", FSTAB.replace("enforcer-prepare@srv-db", "enforcerd"))  # as the manual of 0.1.0 has it
+    site.node.put("/etc/fstab", FSTAB.replace("enforcer-prepare@srv-db", "enforcerd"))  # as an old manual has it
     site.sh(f"systemctl enable --now {UNITS} && test -b /dev/disk/by-id/wwn-{OWN:#x}")
     pace.until(120, lambda: site.node.run("systemctl start /srv/db", 120).ok, "it is not mounted", every_s=3)
     site.sh("systemd-mount -t tmpfs -p Requires=enforcerd.service tmpfs /srv/a-b")
