@@ -10,7 +10,6 @@ from enforcer.health import answers
 from enforcer.model.findings import Finding, Severity
 
 _MOST = 5  # of one code
-_IN_THE_GRID = ("gate-off", "daemon-audit", "daemon-older", "keeper-down", "no-session", "no-quorum", "peers-unknown")
 _STYLES = {Severity.CRITICAL: "bold red", Severity.WARNING: "bold yellow", Severity.INFO: ""}
 
 
@@ -19,17 +18,8 @@ def line(found: Finding) -> str:
 
 
 def of_status(status: Mapping[str, object]) -> Iterator[tuple[str, str]]:
-    """Yield the last lines of ``enforcer status``. An older daemon has no codes, and could accept none."""
-    found = answers.findings(status)
-    if "findings" in status:
-        return lines(found)
-    return ((_without_code(each), _STYLES[each.severity]) for each in found if each.code not in _IN_THE_GRID)
-
-
-def _without_code(found: Finding) -> str:
-    return (
-        f"! {found.message}; {found.remedy}" if found.code in ("reservation-left", "stranded") else f"! {found.message}"
-    )
+    """Yield the last lines of ``enforcer status``."""
+    return lines(answers.findings(status))
 
 
 def lines(found: Iterable[Finding]) -> Iterator[tuple[str, str]]:

@@ -24,7 +24,6 @@ from enforcer.install.pair.services import run_command
 from enforcer.lost.files import read_deadline
 from enforcer.lost.single_instance import is_locked
 from enforcer.model.errors import BadConfiguration, EnforcerError, Exit, UsageError
-from enforcer.policy import parse
 from enforcer.settings._terms import as_wanted
 from enforcer.settings.changes import Step
 
@@ -43,7 +42,7 @@ def run(options: Namespace, output: Output) -> int:
     run_dir = Path(options.socket).parent
     chosen = as_wanted(settings.load(options.config))
     status = client.ask("status")
-    _check_files(status, chosen)
+    _check_files(status)
     before_s = float(last_ttl_s(run_dir)) or _ttl_s(status)  # a daemon of 0.3.0 tells the ttl of its file
     if before_s == _wanted_s(chosen, run_dir):
         ttl_s = before_s
@@ -89,10 +88,8 @@ def _replace(client: Client, run_dir: Path, watchdog: Path | None, within_s: flo
     _wait(lambda: _is_back(client.ask("status")), _SPARE_S, "the keeper has opened no new session")
 
 
-def _check_files(status: Mapping[str, object], chosen: settings.Settings) -> None:
+def _check_files(status: Mapping[str, object]) -> None:
     """Refuse what would fail later, with the keeper stopped."""
-    if "files" not in status:  # a daemon of 0.3.0 does not look at them
-        parse.load(chosen.paths.policy_dirs)
     if mistakes := texts(mapping(status, "files"), "mistakes"):
         raise BadConfiguration(f"enforcerd would not start again: see {mistakes[0]}", hint="enforcer policy check")
     if (kind := text(mapping(status, "store"), "kind")) != settings.StoreKind.ETCD:

@@ -269,8 +269,7 @@ def _guarded_first(device: Mapping[str, object]) -> tuple[bool, bool]:
 
 
 def _devices(devices: Sequence[Mapping[str, object]]) -> NarrowTable:
-    told = any("named_by" in device for device in devices)  # an older daemon does not say
-    header = ("device", "dev", "state", "uses", "rule", "seen by", "resources", *(["named by"] if told else []))
+    header = ("device", "dev", "state", "uses", "rule", "seen by", "resources", "named by")
     rows = []
     for device in devices:
         state = "reader" if device.get("reader") is True else text(device, "state")
@@ -285,7 +284,7 @@ def _devices(devices: Sequence[Mapping[str, object]]) -> NarrowTable:
             cell(text(device, "rule")),
             cell(" ".join(texts(device, "seen_by"))),
             cell(", ".join(filter(None, (" ".join(texts(device, "resources")), note)))),
-            *([cell(text(device, "named_by"))] if told else []),
+            cell(text(device, "named_by")),
         )
         rows.append(row)
     return NarrowTable(header, rows)

@@ -1,22 +1,20 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Reads the findings in a daemon's answer. Those of an older daemon are made here, partly from its sentences."""
+"""Reads the findings in a daemon's answer."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 
-from enforcer.audit.loose import mapping, mappings, text, texts
+from enforcer.audit.loose import mappings, text, texts
 from enforcer.health import own
-from enforcer.model.findings import BETWEEN_NODES, Finding, Severity, finding, ranked, some
-
-_OLD_CONFLICT = "IN USE ON TWO NODES"
+from enforcer.model.findings import BETWEEN_NODES, Finding, Severity, finding, some
 
 
 def findings(status: Mapping[str, object]) -> list[Finding]:
     """Return them in the order of their urgency. All texts are escaped."""
     if "findings" not in status:
-        return ranked([*own.of_status(_with_new_fields(status)), *_without_peers(status)])
+        return [finding("daemon-older")]  # no findings would read as a healthy node
     return [_one(each) for each in mappings(status, "findings")]
 
 
@@ -44,31 +42,3 @@ def _one(told: Mapping[str, object]) -> Finding:
         told.get("accepted") is True,
         texts(told, "disks"),
     )
-
-
-def _with_new_fields(old: Mapping[str, object]) -> dict[str, object]:
-    """Add the fields that a daemon before 0.4.0 has only as sentences."""
-    warnings = [each for each in texts(old, "warnings") if not each.startswith("store: ")]
-    keeper = mapping(old, "keeper")
-    lost = mapping(old, "lost")
-    reason = text(lost, "reason", own.SENTENCE)
-    return {
-        **old,
-        "conflicts": _entries(each for each in warnings if each.startswith(_OLD_CONFLICT)),
-        "unleased": _entries(each for each in warnings if not each.startswith(_OLD_CONFLICT)),
-        "paths_astray": _entries(texts(old, "wrong_paths")),
-        "unreserved": _entries(texts(old, "reservation_warnings")),
-        "keeper_down": "is not running" in text(keeper, "detail"),
-        "lost": {**lost, "revoker": reason if "enforcer-revoker" in reason else ""},
-    }
-
-
-def _without_peers(old: Mapping[str, object]) -> Iterator[Finding]:
-    version = text(old, "version")
-    if version and mapping(old, "guarded") and text(mapping(old, "store"), "kind") != "sqlite":
-        said = f"this enforcerd of version {version} does not know whether the other nodes enforce"
-        yield finding("peers-unknown", "", said, "systemctl restart enforcerd")
-
-
-def _entries(sentences: Iterable[str]) -> list[dict[str, str]]:
-    return [{"message": each} for each in sentences]

@@ -91,11 +91,11 @@ def run(options: Namespace, output: Output) -> int:
 
 
 def _give_up_reservations(socket: Path | str) -> tuple[list[Mapping[str, object]], str]:
-    """Return those that stay, or why that is not known. An older daemon does not know the verb."""
+    """Return those that stay, or why that is not known."""
     try:
         told = Client(socket, timeout=_GIVE_UP_S).ask("reservations-give-up")
     except EnforcerError as error:
-        return [], "" if error.exit_code == Exit.USAGE else str(error)
+        return [], str(error)
     return list(mappings(told, "reservations_left")), ""
 
 

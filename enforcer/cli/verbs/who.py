@@ -139,21 +139,12 @@ def select(data: Mapping[str, object], name: str) -> dict[str, object]:
     names = {text(device, "name") for device in devices}
     found: dict[str, object] = {"leases": leases, "devices": devices, "nodes": nodes}
     found |= {key: data[key] for key in ("trouble", "doubt") if data.get(key)}
-    if "disagreements_about" not in data:
-        return found | {"disagreements": _disagreements_of_old_daemon(data, names, luns)}
     about = [
         each
         for each in mappings(data, "disagreements_about")
         if text(each, "device") in names or luns.intersection(texts(each, "luns"))
     ]
     return found | {"disagreements": [text(each, "message") for each in about], "disagreements_about": about}
-
-
-def _disagreements_of_old_daemon(data: Mapping[str, object], devices: set[str], luns: set[str]) -> list[str]:
-    """A daemon before 0.4.0 names the device at the start of the sentence, or the LUN anywhere in it."""
-    starts = tuple(f"{name}: " for name in devices)
-    said = texts(data, "disagreements")
-    return [line for line in said if line.startswith(starts) or any(lun in line for lun in luns if lun)]
 
 
 def _devices(data: Mapping[str, object], name: str) -> list[Mapping[str, object]]:

@@ -14,6 +14,7 @@ from lab_control import Daemon
 
 from enforcer.cli.main import main
 from enforcer.cli.verbs import drain
+from enforcer.health import own
 from enforcer.model.errors import Exit
 
 ME = {"node": "node-1", "boot_id": "b-1", "trouble": ""}
@@ -134,16 +135,15 @@ def test_a_reservation_that_stays_is_named_and_is_no_failure(
     daemon.replies = {"who": {**WHO, **ME}, "reservations-give-up": {"reservations_left": [left]}}
     assert go(daemon) == 0 and capsys.readouterr().out == "wwn-a: it stays; wait\nno lease is held here\n"
     assert go(daemon, "--json") == 0 and json.loads(capsys.readouterr().out)["reservations_left"] == [left]
-    daemon.replies["status"] = {"reservations_left": [left]}
-    assert main(["status", "--socket", str(daemon.path)]) == 0 and "! wwn-a: it stays; wait" in capsys.readouterr().out
+    daemon.replies["status"] = {"findings": [each.as_json() for each in own.of_status({"reservations_left": [left]})]}
+    assert main(["status", "--socket", str(daemon.path)]) == 0
+    assert "! wwn-a: it stays [reservation-left]" in capsys.readouterr().out
 
 
 def test_no_answer_about_reservations_is_not_nothing(daemon: Daemon, capsys: pytest.CaptureFixture[str]) -> None:
     daemon.replies = {"who": {**WHO, **ME}, "reservations-give-up": {"ok": False, "error": "late", "exit": 1}}
     assert go(daemon) == 0 and "remaining reservations: late\nno lease is held here" in capsys.readouterr().out
     assert go(daemon, "--json") == 0 and json.loads(capsys.readouterr().out)["reservations_left"] is None
-    daemon.replies["reservations-give-up"] = {"ok": False, "error": "no such verb", "exit": 2}
-    assert go(daemon) == 0 and capsys.readouterr().out == "nothing is held here\n"
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,9 @@ import pytest
 from enforcer import settings
 from enforcer.cli import headline
 from enforcer.cli.main import main
+from enforcer.health import own
 from enforcer.model.errors import Exit
+from enforcer.model.findings import ranked
 from enforcer.model.guarantee import Ready
 
 STORE = {"kind": "etcd", "reachable": True}
@@ -25,16 +27,16 @@ WELL = {
 }
 SQLITE = {"store": STORE | {"kind": "sqlite"}}
 UNSAFE = {
-    "NOT PROTECTED: a disk is in use on two nodes": {"warnings": ["IN USE ON TWO NODES: wwn-a: mounted"]},
+    "NOT PROTECTED: a disk is in use on two nodes": {"conflicts": [{"message": "wwn-a: mounted"}]},
     "NOT PROTECTED: the gate does not enforce": {"enforcing": False},
     "NOT PROTECTED: enforcerd only records": {"mode": "audit"},
     "NOT PROTECTED: the policy only records": {"guarded": {"enforce": 0, "audit": 2}},
     "AT RISK: this node could not cut": {"lost": {"failed": "sda hangs"}},
-    "AT RISK: a disk was found in use": {"warnings": ["sda is mounted here, and nobody answers"]},
-    "AT RISK: a path leads": {"wrong_paths": ["sdb"]},
+    "AT RISK: a disk was found in use": {"unleased": [{"message": "sda is mounted here"}]},
+    "AT RISK: a path leads": {"paths_astray": [{"message": "sdb"}]},
     "AT RISK: the store is stopped": {"store": {"reachable": False, "stopped": True}},
-    "AT RISK: the settings ask for a cut": {"lost": {"reason": Ready().revoker}},
-    "AT RISK: a LUN lacks": {"reservation_warnings": ["wwn-a: no reservation is used"]},
+    "AT RISK: the settings ask for a cut": {"lost": {"revoker": Ready().revoker}},
+    "AT RISK: a LUN lacks": {"unreserved": [{"message": "wwn-a: no reservation is used"}]},
     "Unknown: this older enforcerd": {"guarded": None},
     "Partly protected: the policy only records for 1000 devices": {"guarded": {"enforce": 1, "audit": 1000}},
     "Partly protected: only the cluster manager": SQLITE | {"cluster": {"view": "pacemaker", "quorum": "held"}},
@@ -44,7 +46,7 @@ UNSAFE = {
 SAFE = {
     "Protected: the gate guards 2 devices": {"lost": {"reason": "no cut is configured"}},
     "Protected, but this node has cut itself off": {"lost": {"cut": ["sda"]}},
-    "Protected, but enforcer-keeper does not run": {"keeper": {"detail": "enforcer-keeper is not running"}},
+    "Protected, but enforcer-keeper does not run": {"keeper_down": True},
     "Protected, but this node has no session": {"keeper": {"alive": False}},
     "Protected, but this node has no session:": {"store": {"reachable": False, "no_session": True}},
     "Protected, but the store is unreachable": {"store": {"reachable": False}, "warnings": ["store: no answer"]},
@@ -61,7 +63,7 @@ STATES = UNSAFE | SAFE
 
 
 def line(status: dict) -> str:
-    return str(headline.of_answer(status))
+    return str(headline.of_answer(status | {"findings": [each.as_json() for each in ranked(own.of_status(status))]}))
 
 
 @pytest.mark.parametrize("begins", STATES)
@@ -77,7 +79,7 @@ def test_no_other_trouble_makes_an_unsafe_node_protected() -> None:
 
 
 def test_the_worst_trouble_is_named_and_the_others_are_counted() -> None:
-    status = WELL | {"kept": [{"resource": "wwn-a"}], "wrong_paths": ["sdb"], "enforcing": False}
+    status = WELL | {"kept": [{"resource": "wwn-a"}], "paths_astray": [{"message": "sdb"}], "enforcing": False}
     assert line(status) == "NOT PROTECTED: the gate does not enforce (+2 more)"
 
 
@@ -93,7 +95,7 @@ def test_each_line_fits_into_80_columns() -> None:
 def test_a_released_daemon_is_never_called_protected() -> None:
     replies = json.loads((Path(__file__).parents[1] / "released/samples/replies.json").read_text())
     status = replies["status"]["talk"][0]["reply"] | {"enforcing": True, "warnings": []}
-    assert line(status).startswith("Unknown, and ")
+    assert str(headline.of_answer(status)).startswith("Unknown")
 
 
 @pytest.mark.parametrize(("pins", "begins"), [("", "Gate only: "), ("gone", "NOT PROTECTED: ")])

@@ -95,9 +95,3 @@ def test_a_new_session_with_another_ttl_is_a_failure(node: Node, capsys: pytest.
     node.store["ttl_s"] = 30
     assert node.type()[0] == 1
     assert "30 s, not 120 s" in capsys.readouterr().err
-
-
-def test_an_old_daemon_is_not_restarted_with_a_broken_policy(node: Node) -> None:
-    del node.status["files"]
-    (node.where / "policy.d/20-db.toml").write_text("mistake\n")
-    assert node.type() == (6, [])

@@ -36,7 +36,7 @@ def test_who_status_and_fence_ask_the_daemon(daemon: Daemon, capsys: pytest.Capt
 
 
 def test_status_begins_with_its_verdict_and_counts_only_if_asked(daemon: Daemon, capsys) -> None:
-    daemon.replies = {"status": STATUS | {"guarded": {"enforce": 2, "audit": 0}}}
+    daemon.replies = {"status": STATUS | {"guarded": {"enforce": 2, "audit": 0}, "findings": []}}
     assert main(["status", "--socket", str(daemon.path)]) == 0
     text = printed(capsys)
     assert text.startswith("Protected: ") and "2 enforced, 0 only recorded" in text and "permits" not in text

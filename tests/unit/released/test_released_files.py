@@ -28,6 +28,7 @@ from released_versions import (
     V0_1,
     V0_2,
     V0_5,
+    V0_6,
     VERSIONS,
     Version,
     each_version,
@@ -195,7 +196,7 @@ def test_a_command_answers_as_it_did(version: Version, command: str) -> None:
     assert still(now, before) == before
 
 
-@each("command", lambda version: version.program.ASKING)
+@each("command", lambda version: version.program.ASKING if version is V0_6 else ())
 def test_a_command_understands_the_released_daemon(version: Version, command: str, tmp_path: Path) -> None:
     """Whoever updates a node has both for a while."""
     before, heard = version.replies[command], []
