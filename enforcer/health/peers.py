@@ -20,6 +20,7 @@ from enforcer.model.lease import NodeRecord
 from enforcer.model.node_state import Gate, Guard, LunGuard, NodeState
 from enforcer.model.obstacles import Obstacle
 from enforcer.model.resource import ResourceId
+from enforcer.model.versions import UPGRADE_FIRST
 
 _UNASKED = (Guard.OFF, Guard.AUDIT)
 _UNLISTED = {Guard.MIXED: (Guard.ENFORCE,), Guard.PARTS: _UNASKED}  # and the guards that the LUN itself may have
@@ -40,6 +41,7 @@ class Peer:
     state: NodeState | None = None
     system: frozenset[ResourceId] = frozenset()  # it has published that its system lives there
     heeds_uses: bool = True  # it refuses what another node uses without a lease, as versions from 0.5.0 on do
+    is_too_old: bool = False  # it is from before 0.6.0
     damaged: str = ""  # a record of it that cannot be read
 
     @property
@@ -99,6 +101,7 @@ def _peer(records: Sequence[NodeRecord]) -> Peer:
         state if state is not None and state.boot_id == newest.holder.boot_id else None,
         frozenset(use.resource for use in published.uses if use.system),
         published.unleased is not None,
+        bool(disk_facts.too_old_version(told.luns)),
     )
 
 
@@ -181,11 +184,15 @@ def _about(peer: Peer, guarded: _Guarded) -> Iterator[Finding]:
             said += "; no new lease is granted here for that" * peer.bars
             yield finding("peer-moved", node, said, to_follow(node), disks)
         return
+    too_old = guarded.seen_by(peer) if peer.live and peer.is_too_old else []
+    if too_old:
+        said = f"{node} runs version {peer.version}, so no new lease is granted for {some(too_old)}"
+        yield finding("peer-too-old", node, said, disks=too_old)
     if disks := guarded.written_by(peer):
         said = f"{node} can write unasked to {some(disks)}: {_why(peer, disks)}"
         said += "" if peer.live or peer.is_removed else ". It has no session now"
         yield finding("peer-unguarded", node, said, _to_guard(peer, disks), disks)
-    named = {*disks}
+    named = {*disks, *too_old}
     if named and peer.is_detached:
         return
     if (doubt := doubt_about(peer)) and (disks := [lun for lun in guarded.seen_by(peer) if lun not in named]):
@@ -223,8 +230,7 @@ def to_return(peer: Peer) -> str:
         wait = " and wait until it is silent" if peer.live else ""
         return f"install it there again; or take the shared disks from {peer.node}{wait}, then {retire}"
     if peer.live:
-        is_older = peer.version.startswith(("0.4.", "0.5."))  # the first that publish a state
-        return f"on {peer.node}: {'systemctl start enforcerd' if is_older else 'enforcer on'}"
+        return UPGRADE_FIRST if peer.is_too_old else f"on {peer.node}: enforcer on"
     if peer.has_just_shut_down:
         return f"wait for {peer.node}, or start it"
     return f"start enforcerd there; or, if it has left these disks for good, {retire}"

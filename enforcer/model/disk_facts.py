@@ -46,6 +46,7 @@ from enforcer.model import disk_claims
 from enforcer.model.disk_claims import Claim
 from enforcer.model.lease import Holder
 from enforcer.model.resource import ResourceId
+from enforcer.model.versions import is_too_old
 
 NAMING = 2  # goes up whenever a disk may get another name than before
 MOST_BYTES = 8192  # of descriptions, from one node
@@ -91,6 +92,14 @@ def uses_in(entries: Iterable[str]) -> frozenset[UnleasedUse]:
     """Read only the uses without a lease."""
     told = [entry.removeprefix(USE).partition(":") for entry in entries if entry.startswith(USE)]
     return frozenset([UnleasedUse(ResourceId.parse(name), kind == "system") for kind, _, name in told if name])
+
+
+def too_old_version(entries: Collection[str]) -> str:
+    """Return the version of the node that has published these entries if it is from before 0.6.0, or else ""."""
+    version = next((entry.removeprefix(_VERSION) for entry in entries if entry.startswith(_VERSION)), "")
+    if entries and not any(entry.startswith((_NAMES, _VERSION, _DISK)) for entry in entries):
+        version = FIRST_VERSION  # it lists only names
+    return version[:_MOST_VERSION] if is_too_old(version) else ""
 
 
 def claims_for_the_boot(entries: Iterable[str]) -> bool:

@@ -111,6 +111,12 @@ CODES: dict[str, Code] = {
         "enforce the same rules here; to compare the nodes: enforcer status --cluster",
         published=False,
     ),
+    "peer-too-old": _critical(
+        Verdict.AT_RISK,
+        "a node that shares disks is older than 0.6.0",
+        "upgrade all nodes to 0.6.0 first",
+        published=False,
+    ),
     "cut-failed": _critical(Verdict.AT_RISK, "this node could not cut itself off", "reboot this node"),
     "unleased-use": _critical(
         Verdict.AT_RISK,
@@ -189,7 +195,7 @@ CODES: dict[str, Code] = {
     "peer-unknown": _warning(
         Verdict.HERE,
         "another node may not enforce",
-        "upgrade that node if it is older than 0.4.0; else, on that node: enforcer status",
+        "on that node: enforcer status",
         published=False,
     ),
     "peer-silent": _warning(
@@ -329,7 +335,15 @@ CODES: dict[str, Code] = {
 }
 NEVER_ACCEPTED = "two-writers"
 #: Their subject is a node.
-BETWEEN_NODES = ("peer-unguarded", "peer-moved", "unguarded-here", "peer-unknown", "peer-silent", "peer-shut-down")
+BETWEEN_NODES = (
+    "peer-unguarded",
+    "peer-moved",
+    "peer-too-old",
+    "unguarded-here",
+    "peer-unknown",
+    "peer-silent",
+    "peer-shut-down",
+)
 _RANKS = {code: rank for rank, code in enumerate(CODES)}
 
 

@@ -77,6 +77,7 @@ WORDED = (
     ("peers-unknown", "the store has no room for the state of this node, so its peers are not known for sure"),
     ("peer-shut-down", "node-2 has shut down cleanly, less than 15 minutes ago"),
     ("peer-moved", f"node-2 has moved to another lease store, and may use {LUN} there"),
+    ("peer-too-old", f"node-2 runs version 0.5.0, so no new lease is granted for {LUN}"),
     ("no-cluster", 'the settings name the cluster "prod" in etcd, but this node joins no cluster'),
     (
         "cluster-changed",

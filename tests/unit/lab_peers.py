@@ -19,5 +19,5 @@ def state_of(guards, asked=(), **fields):
 def record(node, guards, *, policy="p", live=True, boot="boot", tells=True, system=(), **fields):
     luns = frozenset(name.partition("/")[0] for name in guards) - set(system)
     state = node_state.write(state_of(guards, **fields), luns) if tells else ""
-    entries = disk_facts.Published(luns, version="0.4.0" if tells else "0.3.0", state=state).entries()
+    entries = disk_facts.Published(luns, version="0.6.0", state=state).entries()
     return NodeRecord(Holder(node, boot, "session"), policy, tuple(entries), live)

@@ -12,4 +12,4 @@ def entries(boot_id: str, gate: Gate = Gate.ON, obstacles=(), **guards: Guard | 
     """Make them for a node that guards these LUNs so."""
     by_lun = {lun: each if isinstance(each, LunGuard) else LunGuard(each) for lun, each in guards.items()}
     state = node_state.write(NodeState(boot_id, gate, guards=by_lun, obstacles=obstacles), guards)
-    return Published(frozenset(guards), version="0.4.0", state=state).entries()
+    return Published(frozenset(guards), version="0.6.0", state=state).entries()

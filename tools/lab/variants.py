@@ -15,7 +15,7 @@ from tools.lab.images import CHECKOUT
 from tools.lab.vm import Node
 from tools.packaging import bpf
 
-RELEASED = CHECKOUT / "tests/unit/released/samples/source.tar.xz"  # what "make install" of version 0.1.0 needs
+RELEASED = CHECKOUT / "tests/unit/released/samples"
 _DAEMON = f"{sys.executable} -m enforcer.daemon.main"
 
 
@@ -48,39 +48,14 @@ def use(node: Node, variant: bytes) -> None:
     node.run(f"umount {bpf.OBJECT}; mount --bind /run/variant.o {bpf.OBJECT}", check=True)
 
 
-def released(place: Path) -> Path:
-    """Unpack the sources of version 0.1.0 there, and compile its object. Raises CompileError, CalledProcessError."""
-    return _unpacked(place, RELEASED)
-
-
-def released_0_2(place: Path) -> Path:
-    """The same for version 0.2.0."""
-    return _unpacked(place, *(RELEASED.parent / "0.2.0").glob("source-*.tar.xz"))
-
-
-def released_0_2b(place: Path) -> Path:
-    """The same for the second build of 0.2.0."""
-    return _unpacked(place, *(RELEASED.parent / "0.2.0b").glob("source-*.tar.xz"))
-
-
-def released_0_3(place: Path) -> Path:
-    """The same for version 0.3.0."""
-    return _unpacked(place, *(RELEASED.parent / "0.3.0").glob("source-*.tar.xz"))
-
-
 def released_0_4(place: Path) -> Path:
-    """The same for version 0.4.0."""
-    return _unpacked(place, *(RELEASED.parent / "0.4.0").glob("source-*.tar.xz"))
-
-
-def released_0_5(place: Path) -> Path:
-    """The same for version 0.5.0."""
-    return _unpacked(place, *(RELEASED.parent / "0.5.0").glob("source-*.tar.xz"))
+    """Unpack the sources of version 0.4.0 there, and compile its object. Raises CompileError, CalledProcessError."""
+    return _unpacked(place, *(RELEASED / "0.4.0").glob("source-*.tar.xz"))
 
 
 def released_0_6(place: Path) -> Path:
     """The same for version 0.6.0."""
-    return _unpacked(place, *(RELEASED.parent / "0.6.0").glob("source-*.tar.xz"))
+    return _unpacked(place, *(RELEASED / "0.6.0").glob("source-*.tar.xz"))
 
 
 def detach(cluster: Cluster, node: Node) -> None:

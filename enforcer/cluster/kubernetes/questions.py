@@ -3,9 +3,6 @@
 
 The asker writes a random id into its NodeDisk, with a label for each holder. A holder looks for that label in each
 round, and answers in its own NodeDisk. So an answer is younger than its question, and no clocks are compared.
-
-A node of 0.2.0 does not answer. Its NodeDisk lacks the label ``answers``, because that version drops the labels that it
-does not know. It must renew its session instead, which shows that it is not cut off, and nothing about its pod.
 """
 
 from __future__ import annotations
@@ -19,7 +16,7 @@ from dataclasses import replace
 from enforcer.cluster.claims import may_take_over, refusal
 from enforcer.cluster.kubernetes.api import Json
 from enforcer.cluster.kubernetes.objects import label, reading, text, texts
-from enforcer.cluster.kubernetes.own_record import ANSWERS, ASKS
+from enforcer.cluster.kubernetes.own_record import ASKS
 from enforcer.cluster.kubernetes.parts import Parts
 from enforcer.cluster.kubernetes.records import NodeDisk, oldest, place
 from enforcer.cluster.kubernetes.sessions import TAINT
@@ -76,7 +73,6 @@ class Questions:
         return asks
 
     async def _await_answers(self, question: str, silent: Sequence[HeldLease], until_ns: int) -> Denied | None:
-        beats: dict[str, int] = {}
         while True:
             late = boot_ns() >= until_ns
             unsure = late
@@ -86,7 +82,7 @@ class Questions:
                 copies = record.copies.get(held.lease.resource.lun, ()) if record else ()
                 if record is None or place(held.lease) not in map(place, copies):
                     unsure = True  # it may be giving its lease back, and will not answer then
-                elif answer := await self._answer_in(record, question, beats):
+                elif answer := _answer_in(record, question):
                     return _objection(held, answer, "its kubelet must end that use")
                 elif answer is not None:
                     silent = [other for other in silent if other is not held]
@@ -100,16 +96,6 @@ class Questions:
                 why = "has not confirmed that its pod still exists"
                 return _stranded(silent) or _objection(silent[0], why, "it must run enforcerd and reach the API server")
             await asyncio.sleep(_POLL_S)
-
-    async def _answer_in(self, record: NodeDisk, question: str, beats: dict[str, int]) -> str | None:
-        """Read a holder's answer; None if it has given none yet. ``beats``: the first renewal seen of each old node."""
-        node = record.holder.node
-        with reading(record.stored.kind, node):
-            if label(ANSWERS, "") in (record.stored.metadata.get("labels") or ()):
-                answer = record.stored.spec.get("answers", {}).get(question)
-                return None if answer is None else text(answer)
-        session = await self._parts.sessions.get(node)
-        return "" if session and session.beat > beats.setdefault(node, session.beat) else None
 
     async def withdraw(self) -> None:
         """Remove the questions that nobody waits for any more. Without one, this costs no request."""
@@ -135,6 +121,13 @@ class Questions:
     async def answer(self, answers: Mapping[str, str]) -> None:
         """Write answers. What they say must have been read after :meth:`unanswered` has told their questions."""
         await self._own.change(lambda now: {"answers": {**_answers(now), **answers}})
+
+
+def _answer_in(record: NodeDisk, question: str) -> str | None:
+    """Read a holder's answer; None if it has given none yet."""
+    with reading(record.stored.kind, record.holder.node):
+        answer = record.stored.spec.get("answers", {}).get(question)
+        return None if answer is None else text(answer)
 
 
 def _answers(record: NodeDisk) -> Json:

@@ -6,6 +6,7 @@ read. So does a grant if that round is old, or if this node had not listed the L
 LUN listed is sure to keep its lease while it uses the disk (``LocalLeases``).
 
 A node that has moved to another store may use each LUN that it listed, until it returns or is retired.
+A live node from before 0.6.0 counts as a user of each LUN that it lists, until it is upgraded, silent or fenced.
 A node whose record cannot be read may use any disk, until it writes the record again, or is retired.
 A store that finds uses by itself raises for such a record, and only for the LUNs in question.
 """
@@ -26,7 +27,7 @@ from enforcer.model._moves import CURRENT_S, to_follow
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.disk_content import has_claim_of_boot
-from enforcer.model.disk_facts import MOVED, UnleasedUse, claims_for_the_boot, uses_in
+from enforcer.model.disk_facts import MOVED, UnleasedUse, claims_for_the_boot, too_old_version, uses_in
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import (
     SELF_FENCING,
@@ -43,6 +44,7 @@ from enforcer.model.request_clock import during
 from enforcer.model.resource import Mode, ResourceId, Resources
 from enforcer.model.roster import Boot, Role, boot_of
 from enforcer.model.steps import STORE
+from enforcer.model.versions import UPGRADE_FIRST
 from enforcer.storage.names import is_node_only
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.grips import Hold
@@ -61,6 +63,7 @@ class _Use(NamedTuple):
     live: bool
     resource: ResourceId
     system: bool
+    old_version: str = ""  # of a node from before 0.6.0, which only lists the LUN
 
     def as_lease(self) -> HeldLease:
         lease = Lease(self.resource, Mode.EX, self.holder, 0, "")
@@ -80,6 +83,7 @@ class PeerUses:
         self._by_lun: dict[str, list[_Use]] = {}
         self._listed = frozenset[str]()  # by this node, in the same look
         self._moved: dict[str, str] = {}  # LUN -> a node that has moved
+        self._too_old: dict[int, str] = {}  # their versions, by the id of the entries in ``_records``
         self._asked_ns = -math.inf
         self._all_known = True
         self._self_fenced = set[_Use]()  # of silent nodes, which had leased them and could not say so any more
@@ -94,6 +98,11 @@ class PeerUses:
             return
         known = self._parsed
         self._parsed = {id(x.luns): known[id(x.luns)] if id(x.luns) in known else uses_in(x.luns) for x in records}
+        self._too_old = {
+            id(x.luns): version
+            for x in records
+            if (version := self._too_old.get(id(x.luns)) if id(x.luns) in known else too_old_version(x.luns))
+        }
         self._records = records
         self._moved = self._moved_in(x for x in records if self._moved or id(x.luns) not in known)
         self._listed = frozenset[str]().union(*[x.luns for x in records if x.holder == self._me])
@@ -120,6 +129,23 @@ class PeerUses:
         own = {self._me.boot_id, *(self._me.after or ())}
         others = (x for x in records if x.holder.node != self._me.node and x.holder.boot_id not in own)
         return {lun: x.holder.node for x in others if MOVED in x.luns for lun in x.luns}
+
+    def _listed_by_old(self, records: Iterable[NodeRecord], wanted: Collection[ResourceId]) -> list[_Use]:
+        """List the wanted LUNs that live nodes from before 0.6.0 see, as their uses."""
+        own = {self._me.boot_id, *(self._me.after or ())}
+        luns = {r.lun for r in wanted if not is_node_only(r.lun)}
+        return [
+            _Use(x.holder, True, ResourceId(lun), False, version)
+            for x in records
+            if x.live and x.holder.node != self._me.node and x.holder.boot_id not in own
+            if (version := too_old_version(x.luns))
+            for lun in sorted(luns.intersection(x.luns))
+        ]
+
+    def _is_beside_old(self, wanted: Collection[ResourceId]) -> bool:
+        """Check whether the last round has shown such a node."""
+        old = (x for x in self._records if id(x.luns) in self._too_old)
+        return bool(self._too_old and self._listed_by_old(old, wanted))
 
     def _uses_of(self, records: Sequence[NodeRecord]) -> list[_Use]:
         """This machine's own records do not count, whichever name they have."""
@@ -179,7 +205,8 @@ class PeerUses:
         """Ask before the grant, so that a known use costs nobody a lease, and again after it."""
         known = [use for r in wanted for use in self._by_lun.get(r.lun, ()) if use.resource.meets(r)]
         has_moved = bool(self._moved) and any(r.lun in self._moved for r in wanted)
-        if not (known or has_moved) and ((self._all_known and not granted) or self._is_current(wanted)):
+        must_read = known or has_moved or self._is_beside_old(wanted)
+        if not must_read and ((self._all_known and not granted) or self._is_current(wanted)):
             return None
         try:
             async with asyncio.timeout(left_s):
@@ -220,7 +247,8 @@ class PeerUses:
 
     async def _read(self, wanted: Collection[ResourceId], mode: Mode) -> list[_Use]:
         """Find the uses that may still last. The stack of a cluster filesystem keeps its own nodes apart."""
-        if self._search is not None and not await self._search.has_unleased_uses({r.lun for r in wanted}):
+        search = None if self._is_beside_old(wanted) else self._search
+        if search is not None and not await search.has_unleased_uses({r.lun for r in wanted}):
             return []
         meets = Resources(wanted).meet
         read = await self._store.nodes()
@@ -231,8 +259,8 @@ class PeerUses:
         for lun in sorted(r.lun for r in wanted if r.lun in moved and not is_node_only(r.lun)):
             said = f"{moved[lun]} has moved to another lease store, and may use {lun} there"
             raise _Moved(said, hint=to_follow(moved[lun]))
-        told = self._uses_of(records)
-        return await self._lasting([use for use in told if meets(use.resource) and (use.system or mode is not Mode.CW)])
+        uses = [use for use in self._uses_of(records) if meets(use.resource) and (use.system or mode is not Mode.CW)]
+        return await self._lasting(uses + self._listed_by_old(records, wanted))
 
     async def _lasting(self, found: list[_Use]) -> list[_Use]:
         fenced = await self._store.fences() if found else {}
@@ -248,7 +276,7 @@ class PeerUses:
 
     def _has(self, use: _Use, leases: Iterable[Lease]) -> bool:
         """Tell whether the use has a lease by now. Then that lease decides, and may be taken over."""
-        for lease in leases:
+        for lease in () if use.old_version else leases:
             is_its = boot_of(lease.holder) == boot_of(use.holder) and lease.resource in use.resource.wholes()
             if is_its and lease.mode is not Mode.PR:
                 if not use.live and lease.guarantee in SELF_FENCING:
@@ -262,6 +290,8 @@ class PeerUses:
 
 
 def _sentence(use: _Use) -> str:
+    if use.old_version:
+        return f"{use.holder.node} sees {use.resource} and runs version {use.old_version}, which is too old"
     if use.system:
         return f"the system of {use.holder.node} lives on {use.resource}"
     return f"{use.holder.node} uses {use.resource} without a lease"
@@ -279,6 +309,8 @@ def _refusal(found: Sequence[_Use]) -> Denied:
     if not use.live:
         reason += f"; {node} is gone but may still write"
         remedy += f"; or, if it has left this disk for good: enforcer node retire {quote(node)}"
+    elif use.old_version:
+        remedy = f"{UPGRADE_FIRST}; or {remedy}"
     elif use.system:
         remedy = f"use another disk; to repair this one, {remedy}"
     else:
@@ -288,5 +320,5 @@ def _refusal(found: Sequence[_Use]) -> Denied:
         reason,
         remedy=remedy,
         users=tuple(each.as_lease() for each in found),
-        may_be_over=all(each.live and not each.system for each in found),
+        may_be_over=all(each.live and not (each.system or each.old_version) for each in found),
     )

@@ -22,7 +22,7 @@ import pytest
 from lab_cluster import GFS_CLUSTERD, Cluster
 from lab_day import ROOT, answer, enforcer
 from lab_waiting import LONG_S
-from released_versions import V0_3, unpacked
+from released_versions import V0_3, V0_5, V0_6, unpacked
 
 from enforcer import settings
 from enforcer._control_client import Client
@@ -102,6 +102,9 @@ class Whole:
             return [(each["code"], each["subject"]) for each in Client(self.socket).ask("status")["findings"]]
         except NotRunning as error:
             return error
+
+    def await_daemon(self) -> None:
+        pace.until(LONG_S, lambda: isinstance(self.findings(), list), f"an answer of {self.name}", every_s=0.1)
 
     def comes_to_find(self, *wanted: tuple[str, str]) -> None:
         try:
@@ -212,18 +215,57 @@ def test_a_node_names_a_peer_in_mode_audit_a_detached_one_and_one_of_0_3(
     two.process.wait()
     two.start(stack, code_of_0_3)
     pace.until(LONG_S, lambda: "0.3.0" in one.ask("typed", "node", "list"), "the record of 0.3.0")
-    one.comes_to_find(("peer-unknown", "node-2"))
-    assert one.rows() == [("node-1", "ok", "on"), ("node-2", "unknown", "unknown")]
+    one.comes_to_find(("peer-too-old", "node-2"))
+    assert one.rows() == [("node-1", "ok", "on"), ("node-2", "critical", "unknown")]
     take_turns(two, one)
-    take_turns(one, two)
-    said = [two.ask("typed", *words) for words in (["who"], ["who", "--json"], ["node", "list"], ["status"])]
-    assert "node-1" in said[2]
-    assert [each for each in said if "about-" in each or '"gate"' in each] == []
-    assert json.loads((two.place / "state/seen.json").read_text()) == {LUN: ["node-1"]}
+
+    two.process.kill()
+    two.process.wait()
+    two.start(stack)
+    become_healthy(one, two)
     if cluster.kind != "external":  # that is asked only once the daemon has stopped
         pace.until(LONG_S, lambda: one.ask("mount") == 0, "a mount on node-1", every_s=0.3)
         with pytest.raises(EnforcerError, match=f"node-1 holds {LUN}"):
             check_before_a_move(two)
+
+
+@pytest.mark.parametrize("cluster", ["etcd", "kubernetes", "sanlock", "external"], indirect=True)
+def test_beside_0_5_a_use_goes_on_but_none_begins_until_that_node_runs_0_6(cluster, stack, tmp_path) -> None:
+    one, two = (Whole(cluster, number, tmp_path) for number in (1, 2))
+    one.start(stack)
+    one.await_daemon()
+    pace.until(LONG_S, lambda: one.ask("mount") == 0, "a mount on node-1", every_s=0.3)
+    two.start(stack, unpacked(V0_5, tmp_path))
+    one.comes_to_find(("peer-too-old", "node-2"))
+    two.await_daemon()
+    assert two.ask("mount") and one.ask("mount") == 0
+    one.ask("umount")
+    pace.until(LONG_S, lambda: not answer("who", socket=one.socket)["leases"], "the release")
+    assert one.ask("mount") == errno.EBUSY
+    audit = one.place / "log/audit.jsonl"
+    pace.until(LONG_S, lambda: "upgrade all nodes to 0.6.0 first" in audit.read_text(), "the remedy")
+
+    two.process.kill()
+    two.process.wait()
+    two.start(stack, unpacked(V0_6, tmp_path))
+    become_healthy(one, two)
+    take_turns(one, two)
+    take_turns(two, one)
+
+
+@pytest.mark.parametrize("cluster", ["etcd"], indirect=True)
+def test_the_disk_of_a_dead_node_of_0_5_fails_over_after_its_fencing(cluster, stack, tmp_path) -> None:
+    one, two = (Whole(cluster, number, tmp_path) for number in (1, 2))
+    one.start(stack)
+    two.start(stack, unpacked(V0_5, tmp_path))
+    two.await_daemon()
+    pace.until(LONG_S, lambda: two.ask("mount") == 0, "a mount on node-2", every_s=0.3)
+    one.comes_to_find(("peer-too-old", "node-2"))
+    two.process.kill()
+    two.process.wait()
+    assert one.ask("mount") == errno.EBUSY
+    one.ask("typed", "fence", "confirm", "node-2", "--boot-id", "boot-of-node-2", "--force")
+    pace.until(LONG_S, lambda: one.ask("mount") == 0, "a mount on node-1", every_s=0.3)
 
 
 @pytest.mark.parametrize("cluster", ["external"], indirect=True)

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Each real store carries a node's uses without a lease, beyond its death and until its fencing."""
 
+from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from lab_asking import play
@@ -32,6 +34,34 @@ def test_a_use_refuses_what_it_meets_until_its_node_is_fenced(cluster):
         assert await against("a/p1", Mode.CW) and not await against("b", Mode.CW), "a cluster filesystem is shared"
         await one.crash()
         assert "the system of node-1" in (await against("a")).reason
+        await two.store.fence_confirm("node-1", one.holder.boot_id, "root", force=True)
+        assert not await against("a")
+
+    play(cluster, scenario)
+
+
+@pytest.mark.parametrize("cluster", ["etcd", "external", "sanlock", "kubernetes"], indirect=True)
+def test_a_node_before_0_6_refuses_what_it_lists_only_while_it_is_live_and_not_fenced(cluster):
+    async def scenario(c):
+        async def against(name, *, live=True):
+            """The round has seen that node live. A refusal goes by a new read."""
+            peers.learn(records := await two.store.nodes(), 0)
+            now = records if live else tuple(replace(each, live=False) for each in records)
+            with patch.object(two.store, "nodes", AsyncMock(return_value=now)):
+                return await peers.against([ResourceId.parse(name)], Mode.CW, LONG_S, granted=False)
+
+        one, two = await c.boot("node-1"), await c.boot("node-2")
+        peers = PeerUses(two.store, two.holder, SimpleNamespace(alone=False))
+        for version in ("0.6.0", "0.10.0", "1.0.0", ""):
+            await one.store.publish(Published(frozenset({"a"}), version=version).entries(), "digest")
+            assert not await against("a")
+        for entries in (frozenset({"a"}), Published(frozenset({"a"}), version="0.5.0").entries()):
+            await one.store.publish(entries, "digest")
+            denied = await against("a/p1")
+            assert "upgrade all nodes to 0.6.0 first" in denied.remedy
+            assert [each.lease.holder for each in denied.users] == [one.holder], "so that its fencing is looked for"
+        assert not await against("b") and not await against("a", live=False)
+        await one.crash()
         await two.store.fence_confirm("node-1", one.holder.boot_id, "root", force=True)
         assert not await against("a")
 

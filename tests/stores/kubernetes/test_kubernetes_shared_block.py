@@ -228,30 +228,6 @@ def test_the_next_daemon_of_a_holder_answers_and_a_left_over_bind_does_not_count
     pair(scenario)
 
 
-@pytest.mark.parametrize("past", ["it was never upgraded", "it was downgraded"])
-def test_a_holder_of_the_released_version_is_joined_only_after_a_renewal(pair, monkeypatch, past):
-    async def scenario(c, one, two):
-        holder = "node-3"
-        if past == "it was downgraded":
-            holder = one.name
-            await one.run("source")
-        async with released_node(c, holder) as old:
-            await old("adopt")
-            assert await old("take", B.lun, "CW") == ""
-            target = await two.schedule("target")
-            with monkeypatch.context() as patch:
-                patch.setattr(shared_writers, "_MOST_WAIT_S", 0)
-                assert f"{holder} has not confirmed" in refused(await two.map(target))
-
-            joining = asyncio.create_task(two.map(target))
-            while not (await asyncio.wait([joining], timeout=0.2))[0]:
-                await old("renew")
-            assert joining.result().shared
-            assert "node-2" in await old("nodes"), "it reads a record with a question"
-
-    pair(scenario)
-
-
 def test_a_node_of_the_released_version_joins_as_before(pair):
     async def scenario(c, one, _two):
         await one.run("source")

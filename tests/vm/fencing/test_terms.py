@@ -89,7 +89,7 @@ def test_a_lease_from_after_a_withdrawal_outlasts_a_pause_of_the_machine(story, 
     assert [each["guarantee"] for each in cluster.leases(two)] == ["none"]
 
 
-def test_an_upgrade_from_0_4_takes_the_terms_of_what_runs_and_works_beside_0_4(story, cluster, one, two, tmp_path):
+def test_an_upgrade_from_0_4_takes_the_terms_of_what_runs(story, cluster, one, two, tmp_path):
     source = variants.released_0_4(tmp_path)
     subprocess.run([sys.executable, "-m", "compileall", "-q", source / "enforcer"], check=True)
     for node in (one, two):
@@ -114,4 +114,3 @@ def test_an_upgrade_from_0_4_takes_the_terms_of_what_runs_and_works_beside_0_4(s
     stays_the_holder(story, cluster, one, two)
     story.works(one, f"umount {ways.MOUNT_POINT}")
     story.works(two, f"mount {story.part(two)} {ways.MOUNT_POINT}")
-    story.refused(one, ways.MOUNTS[0], story.part(one), "node-2")

@@ -11,7 +11,7 @@ import lab_zfs
 import pytest
 from lab_pools import scene
 
-from tools.lab import pace, variants
+from tools.lab import pace
 from tools.lab.cluster import CHECKOUT
 from tools.lab.promise import promise
 
@@ -300,22 +300,6 @@ def test_an_old_mirror_that_is_repaired_in_use_keeps_other_nodes_from_its_lost_h
 def _one_member_each(s):
     s.works(s.one, "echo 1 > /sys/block/${B#/dev/}/device/delete")
     s.works(s.two, "echo 1 > /sys/block/${A#/dev/}/device/delete")
-
-
-def test_beside_the_release_before_pool_leases_the_array_moves_both_ways(s, spoils, tmp_path):
-    variants.detach(s.cluster, s.two)
-    variants.start_released(s.cluster, s.two, variants.released_0_2b(tmp_path))
-    for node, other in ((s.one, s.two), (s.two, s.one), (s.one, s.two)):
-        s.works(node, f"mdadm --assemble /dev/md0 $A $B; {WRITE}")
-        assert "in use on" in s.refused(other, "mdadm --assemble /dev/md0 $A $B")[0]
-        for command in ("who", "lease list", "node list", "lease run job -- true"):
-            s.works(s.two, s.cluster.cli(command))
-        s.works(node, STOP)
-        s.wait_holders()
-    s.works(s.two, f"mdadm --assemble /dev/md0 $A $B; {WRITE}")
-    s.cluster.stop_daemon(s.two)
-    s.cluster.ready(s.two, 300, daemon=s.cluster.start_daemon(s.two))
-    s.wait_holders(s.two, ALL)
 
 
 def test_a_mirror_is_taken_over_by_a_cut_with_nobody_typing(s, spoils):

@@ -13,7 +13,7 @@ import time
 import pytest
 
 from enforcer.workflow.volumes.handovers import OFFER_S
-from tools.lab import pace, variants
+from tools.lab import pace
 from tools.lab.cluster import EXPORT
 from tools.lab.guest import Guest
 from tools.lab.story import RefusedOrLate
@@ -123,25 +123,6 @@ def test_a_swtpm_that_is_not_tied_to_its_guest_fails_the_migration_early(tpm, cl
     tpm.works(one, cluster.cli(refusal["remedy"].partition(": enforcer ")[2]))
     guest.begin(two, incoming=True)
     guest.arrive(one, two)
-
-
-def test_beside_0_3_a_migration_fails_early_until_the_state_is_handed_over_by_hand(tpm, cluster, one, two, tmp_path):
-    variants.detach(cluster, one)
-    variants.start_released(cluster, one, variants.released_0_3(tmp_path))
-    guest = WithTpm(tpm, by_itself=False)
-    guest.begin(one)
-    refusal = does_not_start(guest, one, two)
-    assert "node-1 does not hand it over" in refusal["reason"]
-    tpm.works(one, cluster.cli(refusal["remedy"].partition(": enforcer ")[2]))
-    guest.begin(two, incoming=True)
-    guest.arrive(one, two)
-    pace.until(30, lambda: not any("handover" in lease for lease in tpm.leases()), "a hand-over is left")
-
-    does_not_start(guest, two, one)
-    assert "first run: enforcer handover vg/tpm --to node-1" in two.run("cat /run/enforcerd.log").out
-    tpm.works(two, cluster.cli("handover vg/tpm --to node-1"))
-    guest.begin(one, incoming=True)
-    guest.arrive(two, one)
 
 
 def test_the_storage_daemon_gets_qcow2_state_only_while_proxmox_migrates_its_guest(tpm, one, two):
