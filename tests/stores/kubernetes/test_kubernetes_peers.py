@@ -255,7 +255,7 @@ def test_each_node_finds_a_node_of_a_release_which_knows_nothing_of_states(site)
         async with released_node(site.cluster, "old") as old:
             await old("sweep", "a")
             await site.sweeps()
-            assert await site.findings() == [{("peer-unknown", "old")}] * 3
+            assert await site.findings() == [{("peer-too-old", "old")}] * 3
             await old("sweep", "a")
             assert len(await old("sweep", "a")) == 2, "it stops telling, and keeps one neighbour"
 
