@@ -140,6 +140,6 @@ MUTANTS = (
         "enforcer/kernel/program.py",
         '    with pinned.opened(pins / "maps") as old:\n',
         '    remove_pins(pins)\n    with pinned.opened(pins / "maps") as old:\n',
-        "tests/vm/operations/test_upgrade.py::test_the_programs_of_the_released_version_are_taken_over",
+        "tests/vm/operations/test_upgrade.py::test_the_programs_of_a_release_are_taken_over_and_can_take_over_again",
     ),
 )
