@@ -131,10 +131,9 @@ def load(path: Path, pins: Path | None, used_numbers: int = 0) -> Attached:
         return Attached(pinned.open_all(pins / "maps"), pinned.open_all(pins / "programs"), pins, True)
     with pinned.opened(pins / "maps") as old:
         if pins.exists() and not upgrade.is_understood(old):
-            raise StalePins(
-                f"{pins} holds the tables of a newer version, of one before 0.6.0, or only a part of them",
-                hint=f"from an older version, {UPGRADE_FIRST}; or {pinned.DETACH}",
-            )
+            if 0 < upgrade.read_abi(old) < upgrade.OLDEST_ABI:
+                raise StalePins(f"{pins} holds the gate of a version before 0.6.0, which stays", hint=UPGRADE_FIRST)
+            raise StalePins(f"{pins} holds the tables of a newer version, or only a part of them", hint=pinned.DETACH)
         shared = {name: old[name] for name in upgrade.SHARED if name in old}
         attached = _load_and_attach(_checked(path), shared, 0 if old else used_numbers)
         try:

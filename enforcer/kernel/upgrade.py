@@ -34,10 +34,15 @@ class _AnyConfig(C.Structure):
 
 def is_understood(old: Mapping[str, int]) -> bool:
     """True if this version knows the layout of these tables. Raises KernelError."""
+    return OLDEST_ABI <= read_abi(old) <= abi.ABI
+
+
+def read_abi(old: Mapping[str, int]) -> int:
+    """Read the ABI of these tables; 0 if some are missing. Raises KernelError."""
     if not {"config", "guard", "ledger", "uses"} <= old.keys():
-        return False
+        return 0
     config = Table(old["config"], _AnyConfig, "config").get(0)
-    return config is not None and OLDEST_ABI <= config.abi <= abi.ABI
+    return 0 if config is None else int(config.abi)
 
 
 def hand_over_counts(old: Mapping[str, int], program: int) -> None:

@@ -3,13 +3,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import subprocess
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from enforcer.kernel import abi, upgrade
+from enforcer.kernel import abi, pins, program, upgrade
 from enforcer.model.versions import UPGRADE_FIRST
 from tools.packaging import deb, rpm, tree
 from tools.packaging.bpf import ROOT
@@ -27,9 +28,9 @@ def put_version(root: Path, modules: str, version: str) -> None:
     (root / modules / "enforcer/__init__.py").write_text(f'"""Ours."""\n\n__version__ = "{version}"\n')
 
 
-def install(root: Path, by: str, version: str, pins: str = PINS) -> None:
+def install(root: Path, by: str, version: str, gate: str = PINS) -> None:
     put_version(root, PLACES[by], version)
-    (root / pins).mkdir(parents=True)
+    (root / gate).mkdir(parents=True)
     if by == "make":
         (root / "opt/own/bin").mkdir()
         (root / "usr/sbin").mkdir(parents=True)
@@ -82,3 +83,14 @@ def test_modules_that_an_earlier_python_has_left_refuse_nothing(tmp_path: Path) 
 def test_only_the_tables_of_a_known_abi_are_taken_over(monkeypatch, number: int, understood: bool) -> None:
     monkeypatch.setattr(upgrade, "Table", lambda *_: {0: SimpleNamespace(abi=number)})
     assert upgrade.is_understood(dict.fromkeys(("config", "guard", "ledger", "uses"), -1)) == understood
+
+
+def test_the_daemon_leaves_an_older_gate_in_force_and_names_the_step(monkeypatch, tmp_path: Path) -> None:
+    (tmp_path / "object.o").touch()
+    (gate := tmp_path / "enforcer").mkdir()
+    tables = dict.fromkeys(("config", "guard", "ledger", "uses"), -1)
+    monkeypatch.setattr(pins, "opened", lambda _: contextlib.nullcontext(tables))
+    monkeypatch.setattr(upgrade, "Table", lambda *_: {0: SimpleNamespace(abi=13)})
+    with pytest.raises(program.StalePins) as refused:
+        program.load(tmp_path / "object.o", gate)
+    assert refused.value.hint == UPGRADE_FIRST and gate.exists()
