@@ -7,17 +7,10 @@ test that failed or spoilt it.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
-
-sys.path.append(str(Path(__file__).parents[1] / "stores"))
-sys.path.append(str(Path(__file__).parents[1] / "unit"))
-sys.path.append(str(Path(__file__).parents[1] / "unit/cluster"))
-sys.path.append(str(Path(__file__).parents[1] / "unit/released"))
-
 from lab_pacemaker import Lab, loop_device
 
 from tools.lab import debian_programs

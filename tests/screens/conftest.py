@@ -1,7 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """What people see, in the real programs that show it. The recorded day is that of the unit tests."""
-
-import sys
-from pathlib import Path
-
-sys.path.append(str(Path(__file__).parents[1] / "unit"))

@@ -1,20 +1,16 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Pacemaker's fencing frees a node's first lease, however soon after that lease the node dies."""
 
-import sys
 import time
-from pathlib import Path
 
 import pytest
 from lab_site import TTL_S, check, hold, works
+from lab_view import View
 
 from enforcer.cluster.view import Fencing
 from enforcer.daemon import assembly
 from enforcer.workflow.leasing.manager_fencings import EVERY_S, SETTLE_S
 from tools.simulation.scheduler import sleep
-
-sys.path.append(str(Path(__file__).parents[1] / "unit/workflow"))
-from lab_view import View
 
 
 @pytest.mark.parametrize("lives_s", [0, 2 * EVERY_S])

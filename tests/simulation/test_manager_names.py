@@ -1,22 +1,18 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """A fencing frees the leases of the boot that has recorded its target's name, if that name fits no other node."""
 
-import sys
 import time
-from pathlib import Path
 
 import pytest
 from lab_claims import forgive
 from lab_site import TTL_S, ask, check, hold, refusal, restart, works
+from lab_view import View
 
 from enforcer.cluster.view import Fencing
 from enforcer.daemon import assembly
 from enforcer.model.errors import StoreUnavailable
 from enforcer.workflow.leasing.manager_fencings import EVERY_S, SETTLE_S
 from tools.simulation.scheduler import sleep, until
-
-sys.path.append(str(Path(__file__).parents[1] / "unit/workflow"))
-from lab_view import View
 
 FULL = {"node-0": "node-0.example.com", "node-1": "node-1.example.com"}
 

@@ -6,16 +6,10 @@ from __future__ import annotations
 import gc
 import os
 import re
-import sys
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "unit"))
-sys.path.insert(0, str(Path(__file__).parents[1] / "unit/cluster"))
-sys.path.insert(0, str(Path(__file__).parents[1] / "unit/released"))
-
 from lab_cluster import Cluster, EtcdServer, serve
 from lab_engines import Engine, Etcd, EtcdMembers, External, Kubernetes, Sanlock, Sqlite
 from lab_kubernetes import KubernetesCluster

@@ -17,8 +17,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-sys.path += [str(Path(__file__).parents[1] / "unit" / part) for part in ("daemon", "storage", "workflow")]
-
 import pytest
 import released_program_0_2 as program
 from lab_cluster import GFS_CLUSTERD, Cluster, until

@@ -7,12 +7,9 @@ import asyncio
 import contextlib
 import io
 import json
-import sys
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-
-sys.path.append(str(Path(__file__).parents[1] / "unit/workflow"))
 
 import lab_node
 import pytest

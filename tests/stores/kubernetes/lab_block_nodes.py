@@ -11,8 +11,6 @@ import sys
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-sys.path += [str(Path(__file__).parents[2] / "unit" / part) for part in ("storage", "workflow")]
-
 import lab_node
 from lab_cluster import until
 from lab_court import Court, entry

@@ -5,19 +5,14 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import sys
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 
 import pytest
 from lab_asking import play
 from lab_cluster import until
-from lab_kubernetes import DEFAULT
-
-sys.path.append(str(Path(__file__).parents[2] / "unit/workflow"))
-
 from lab_court import Court, entry, mount, refuses
+from lab_kubernetes import DEFAULT
 from lab_node import SAN, SECOND, B, disk, make_node
 from lab_snapshot import Snapshot
 

@@ -3,11 +3,6 @@
 
 from __future__ import annotations
 
-import sys
-from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).parents[2] / "unit/storage"))
-
 from lab_asking import play
 from lab_gone import Host, without_delay
 from lab_kubernetes import refused

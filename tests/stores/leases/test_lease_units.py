@@ -9,12 +9,9 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+import lab_systemd
 import pytest
 from lab_lease_nodes import ROOT, Node, until
-
-sys.path.insert(0, str(ROOT / "tests/unit"))
-
-import lab_systemd
 
 pytestmark = pytest.mark.thorough
 

@@ -3,13 +3,9 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[2] / "unit/storage"))
-
 from companion_disks import UUID, Disks
 from lab_images import sparse, tool
 from lab_machine import three_luns

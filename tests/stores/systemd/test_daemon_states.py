@@ -3,14 +3,10 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
-import pytest
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "unit"))
-
 import lab_systemd
+import pytest
 
 
 @pytest.mark.skipif(not lab_systemd.possible(), reason="systemd cannot run here in a namespace")

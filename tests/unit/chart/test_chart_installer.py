@@ -14,8 +14,6 @@ from unittest.mock import Mock
 
 import pytest
 from lab_day import enforcer
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "storage"))
 from lab_machine import three_luns
 
 from enforcer import settings

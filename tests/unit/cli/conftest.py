@@ -3,16 +3,12 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from lab_control import Daemon
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "audit"))
-sys.path.insert(0, str(Path(__file__).parents[1] / "storage"))
 from audit_samples import ALL, ORIGIN, intent, record
+from lab_control import Daemon
 
 from enforcer._planning import this_node
 from enforcer.audit.writer import AuditLog

@@ -3,14 +3,9 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "workflow"))
-sys.path.insert(0, str(Path(__file__).parents[1] / "storage"))
-
 from lab_node import Node, make_node
 
 from enforcer.daemon import control

@@ -4,14 +4,10 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "daemon"))
-
 from lab_group import StillLoop
 from lab_hold import Host, Node
 from lab_homes import Site

@@ -17,8 +17,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 from lab_day import enforcer, fits
 from lab_kubelet import V1, JoinedNode, Plugin, encoded
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "storage"))
 from lab_machine import C, three_luns
 
 from enforcer import settings

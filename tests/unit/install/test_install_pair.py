@@ -4,13 +4,10 @@
 from __future__ import annotations
 
 import os
-import sys
 from pathlib import Path
 
 import pytest
 from lab_day import enforcer
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "storage"))
 from lab_machine import A, C, three_luns
 
 from enforcer import settings

@@ -238,7 +238,7 @@ def test_ci_prints_the_seconds_of_each_file_and_a_repeat_replaces_the_first_run(
 )
 def test_without_a_cpu_a_test_of_the_stores_runs_again_only_if_it_was_late(error, again, tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text(
-        "import sys\nsys.path.append('tests/stores')\n"
+        f"import sys\nsys.path += {sys.path!r}\n"
         "from tests.stores.conftest import *\nfrom tools.lab import pace\npace.Case.starved = lambda _: True\n"
     )
     (tmp_path / "test_it.py").write_text(f"from enforcer.model.errors import *\ndef test_it(): raise {error}\n")

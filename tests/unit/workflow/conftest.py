@@ -3,13 +3,9 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "storage"))
-
 from lab_court import BROKEN, LOCAL, Court
 from lab_node import Node, disk, make_node
 from lab_preparing import SOURCE, VOLUME, WAL, WAL_SOURCE, Site
