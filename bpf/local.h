@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: GPL-2.0-or-later */
 /* Local disks: mounts that pass without a question, because the daemon has said beforehand what it would answer
- * (enforcer/workflow/disks/local_disks.py).
+ * (enforcer/daemon/devices/local_disks.py).
  *
  * The guard judges each device that such a mount opens, as it does without a daemon.  So outdated knowledge of a disk's
  * content lets nobody write without a lease.  It costs one refused attempt, and then it is dropped. */

@@ -17,10 +17,10 @@ from collections import deque
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from enforcer.audit.before import UNKNOWN, Before
 from enforcer.audit.log_file import held_files, lines
+from enforcer.audit.read.before import UNKNOWN, Before
+from enforcer.audit.read.view import Record
 from enforcer.audit.rotation import is_rotated
-from enforcer.audit.view import Record
 
 _STEP = 64 * 1024
 _MOST = 1024 * 1024  # no record is longer; a longer last line is damage

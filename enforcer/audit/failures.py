@@ -13,8 +13,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from enforcer.audit.record import stamp
-from enforcer.linux import atomic_file
-from enforcer.model.escape import for_terminal
+from enforcer.linux.files import atomic_file
+from enforcer.util.escape import for_terminal
 
 log = logging.getLogger(__name__)
 POINTER = "; root finds more in "

@@ -13,10 +13,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from enforcer.audit.view import Record
-from enforcer.model.escape import for_terminal
+from enforcer.audit.read.view import Record
 from enforcer.model.events import LEASE_GONE
 from enforcer.model.intent import Effect
+from enforcer.util.escape import for_terminal
 
 SOCKET: Final = Path("/run/systemd/journal/socket")
 

@@ -17,12 +17,12 @@ from itertools import islice
 from pathlib import Path, PosixPath
 from typing import TYPE_CHECKING, ClassVar, Final
 
-from enforcer.audit.before import Before
-from enforcer.audit.packers import HEAD, packer_of, unpacked
+from enforcer.audit.read.before import Before
+from enforcer.audit.read.packers import HEAD, packer_of, unpacked
+from enforcer.audit.read.view import Record
 from enforcer.audit.rotation import ending, in_order
-from enforcer.audit.view import Record
 from enforcer.linux.presence import exists
-from enforcer.model.errors import EnforcerError, PermissionRefused
+from enforcer.util.errors import EnforcerError, PermissionRefused
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer

@@ -14,13 +14,13 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final
 
-from enforcer.audit.view import SCHEMA
-from enforcer.model.clock import boot_ns
-from enforcer.model.escape import PATH_LIMIT, for_terminal
+from enforcer.audit.read.view import SCHEMA
+from enforcer.model.disks.pools import pools_in
 from enforcer.model.intent import Caller, Intent, Judged, Verdict
 from enforcer.model.lease import CLAIM, POD, HeldLease
-from enforcer.model.left_out import without_login
-from enforcer.model.pools import pools_in
+from enforcer.util.clock import boot_ns
+from enforcer.util.escape import PATH_LIMIT, for_terminal
+from enforcer.util.redact import without_login
 
 GAP: Final = "gap"  # the kind of a record that says how many others were lost, and why
 MAX_ALIASES: Final = 4

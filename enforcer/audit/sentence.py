@@ -8,14 +8,14 @@ from collections.abc import Iterable
 from datetime import datetime, tzinfo
 from typing import Final
 
-from enforcer.audit import loose
-from enforcer.audit._signed import signed
-from enforcer.audit.view import HolderView, Record, parse_time
-from enforcer.model.escape import for_terminal
+from enforcer.audit.read.view import HolderView, Record, parse_time
+from enforcer.audit.signed import signed
+from enforcer.model.disks.resource import ResourceId
+from enforcer.model.disks.volumes import is_change
 from enforcer.model.intent import Effect
 from enforcer.model.lease import Liveness
-from enforcer.model.resource import ResourceId
-from enforcer.model.volumes import is_change
+from enforcer.util import json_fields
+from enforcer.util.escape import for_terminal
 
 _UTC: Final = re.compile(r"\b\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?Z")
 LIMIT: Final = 480  # of the sentence without its event id, so that neither is ever lost to the other
@@ -33,7 +33,7 @@ _DONE = {
 def sentence(record: Record, zone: tzinfo | None = None) -> str:
     """``/dev/sdb1 is in use on node-1 since 12:03; not mounted (EBUSY)``, without a full stop."""
     if not record.effect:
-        return signed(for_terminal(record.reason or record.kind, LIMIT), loose.text(record.raw, "user"))
+        return signed(for_terminal(record.reason or record.kind, LIMIT), json_fields.text(record.raw, "user"))
     done = _DONE.get(record.kind, "done")
     name = for_terminal(record.device_name or "the device", 160)
     if record.effect == Effect.PERMIT:

@@ -18,11 +18,11 @@ from datetime import tzinfo
 from pathlib import Path
 from typing import Final
 
+from enforcer.audit.read.view import Record
 from enforcer.audit.sentence import sentence
-from enforcer.audit.view import Record
-from enforcer.linux import process
-from enforcer.model.escape import for_terminal
-from enforcer.model.files import cached_stat
+from enforcer.linux.files.file_stat import cached_stat
+from enforcer.linux.processes import process
+from enforcer.util.escape import for_terminal
 
 _PROC = Path("/proc")
 _LIMIT = 640

@@ -23,20 +23,20 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from enforcer.audit.before import KEY as BEFORE
 from enforcer.audit.buildid import Pending
 from enforcer.audit.chain import Tail, digest, first_record, read_tail, rotated_tail
 from enforcer.audit.journal import Journal, fields
+from enforcer.audit.read.before import KEY as BEFORE
+from enforcer.audit.read.view import Record
 from enforcer.audit.record import GAP, Origin, notice
 from enforcer.audit.sentence import sentence
-from enforcer.audit.view import Record
-from enforcer.linux import room
+from enforcer.linux.files import room
 from enforcer.linux.presence import exists
-from enforcer.model.escape import to_json
+from enforcer.model.disks.resource import UseKind
 from enforcer.model.intent import Effect
 from enforcer.model.places import AUDIT_LOG
-from enforcer.model.plural import counted
-from enforcer.model.resource import UseKind
+from enforcer.util.escape import to_json
+from enforcer.util.plural import counted
 
 log = logging.getLogger(__name__)
 LOG: Final = Path(AUDIT_LOG)

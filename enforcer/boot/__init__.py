@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Brings shared ZFS pools, and the lines of fstab that name the gate, through a boot in which the store comes late."""
+"""The boot: the programs that start held stacks and late mounts, and in the folders what prepares them."""

@@ -12,13 +12,13 @@ import os
 import subprocess
 from collections.abc import Iterator
 
-from enforcer._next_boot.tables import Line
-from enforcer.audit.loose import text
+from enforcer.boot.fstab.tables import Line
 from enforcer.boot.systemd import Systemd
 from enforcer.boot.waiting import Waiting
-from enforcer.cli.output import Output
-from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import for_terminal
+from enforcer.frontend.output import Output
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import for_terminal
+from enforcer.util.json_fields import text
 
 KEEP_S = 10.0
 TRIES = 3  # the daemon may learn only from a refusal that the store has gone

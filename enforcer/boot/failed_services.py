@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Protocol
 from xml.etree import ElementTree
 
-from enforcer._next_boot.tables import EARLY_TARGET
+from enforcer.boot.fstab.tables import EARLY_TARGET
 from enforcer.linux.systemd import IDLE, PULLS_IN
 
 _CIB = "var/lib/pacemaker/cib/cib.xml"

@@ -11,16 +11,16 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from enforcer._control_client import Client
-from enforcer._next_boot import layers
-from enforcer.audit.loose import mappings, text
+from enforcer.boot.fstab import layers
 from enforcer.boot.layer_commands import TRIES, LayerCommands, NotStarted, run_command
 from enforcer.boot.systemd import Systemd
 from enforcer.boot.waiting import BOOT_WAITS_S, POLL_S
-from enforcer.cli._places import control_socket
 from enforcer.cli.main import complain
-from enforcer.cli.output import Output
-from enforcer.model.errors import EnforcerError, Exit, NotRunning
+from enforcer.frontend.control_client import Client
+from enforcer.frontend.output import Output
+from enforcer.frontend.paths import control_socket
+from enforcer.util.errors import EnforcerError, Exit, NotRunning
+from enforcer.util.json_fields import mappings, text
 
 _ALONE_POLL_S = 10.0
 _ANSWER_S = 60.0  # the daemon asks the cluster manager, and reads the whole store

@@ -15,12 +15,12 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
-from enforcer._hold import udev
-from enforcer._next_boot.layers import CRYPT, MD, VOLUME, Layer, is_there
-from enforcer._next_boot.tables import unit_name
-from enforcer.cli.output import Output
-from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import for_terminal
+from enforcer.boot.fstab.layers import CRYPT, MD, VOLUME, Layer, is_there
+from enforcer.boot.fstab.tables import unit_name
+from enforcer.boot.hold import udev
+from enforcer.frontend.output import Output
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import for_terminal
 
 Command = Sequence[str]
 Runner = Callable[[Command], tuple[int, str]]  # exit code and output

@@ -15,23 +15,23 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from enforcer._control_client import Client
-from enforcer._next_boot import note, tables
-from enforcer._next_boot.links import Links
-from enforcer._next_boot.tables import Line
-from enforcer.boot import _pacemaker
-from enforcer.boot._stack import Stack
+from enforcer.boot import pacemaker
 from enforcer.boot.check import check
+from enforcer.boot.fstab import note, tables
+from enforcer.boot.fstab.links import Links
+from enforcer.boot.fstab.tables import Line
 from enforcer.boot.pools import Importing, Pool, pool_name
+from enforcer.boot.stack import Stack
 from enforcer.boot.systemd import Systemd
 from enforcer.boot.waiting import Waiting
-from enforcer.cli._places import control_socket
 from enforcer.cli.main import complain
-from enforcer.cli.output import Output
+from enforcer.frontend.control_client import Client
+from enforcer.frontend.output import Output
+from enforcer.frontend.paths import control_socket
 from enforcer.linux import mountinfo
-from enforcer.model.errors import EnforcerError, Exit
-from enforcer.model.escape import for_terminal
-from enforcer.model.interrupt import INTERRUPTED
+from enforcer.util.errors import EnforcerError, Exit
+from enforcer.util.escape import for_terminal
+from enforcer.util.interrupt import INTERRUPTED
 
 
 def _links() -> Links:
@@ -83,9 +83,9 @@ def run(arguments: Sequence[str], written: Sequence[Line], client: Client, syste
     verb, name, *device = arguments
     if verb == "pacemaker":
         if name == "start":
-            _pacemaker.before_start(client, systemd, Output())
+            pacemaker.before_start(client, systemd, Output())
         else:
-            _pacemaker.after_stop(systemd)
+            pacemaker.after_stop(systemd)
         return Exit.OK
     if verb in ("import-pool", "export-pool"):
         return _run_for_pool(verb, name, client, systemd)

@@ -10,13 +10,13 @@ import re
 import subprocess
 import time
 
-from enforcer._control_client import Client
-from enforcer.audit.loose import text
 from enforcer.boot.systemd import Systemd
 from enforcer.boot.waiting import Patience
-from enforcer.cli.output import Output
-from enforcer.model.errors import EnforcerError, NotRunning, UsageError
-from enforcer.model.escape import for_terminal
+from enforcer.frontend.control_client import Client
+from enforcer.frontend.output import Output
+from enforcer.util.errors import EnforcerError, NotRunning, UsageError
+from enforcer.util.escape import for_terminal
+from enforcer.util.json_fields import text
 
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.: -]*")  # zpool-create(8)
 _BUSY_S = 60.0

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The commands of the units that guard an empty mount point (see ``install/mount_points.py``).
+"""The commands of the units that guard an empty mount point (see ``boot/generator/mount_points.py``).
 
 ``python3 -m enforcer.boot.seal waits INSTANCE | mounted INSTANCE | check | clear``. ``INSTANCE`` is the mount point as
 systemd escapes it, which no unit file can misread. Other code takes ``clear_all`` from ``install/seal.py``.
@@ -16,14 +16,14 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-from enforcer._next_boot import note, tables
-from enforcer._next_boot.links import Links
-from enforcer._next_boot.tables import unit_name
 from enforcer.boot.failed_services import FailedServices, Units
-from enforcer.install.mount_points import WAITING, starts_by_itself
+from enforcer.boot.fstab import note, tables
+from enforcer.boot.fstab.links import Links
+from enforcer.boot.fstab.tables import unit_name
+from enforcer.boot.generator.mount_points import WAITING, starts_by_itself
 from enforcer.install.seal import Seals, clear_all, locked, parents
 from enforcer.linux.systemd import Systemd
-from enforcer.model.escape import for_terminal
+from enforcer.util.escape import for_terminal
 
 _QUESTIONS_S = 120.0
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import subprocess
 
-from enforcer.linux.run import systemctl
+from enforcer.linux.processes.run import systemctl
 
 FSCK = "/usr/lib/systemd/systemd-fsck"
 

@@ -9,14 +9,14 @@ import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 
-from enforcer._control_client import Client
-from enforcer._next_boot.tables import Line, with_dependents
-from enforcer.audit.loose import text
+from enforcer.boot.fstab.tables import Line, with_dependents
 from enforcer.boot.systemd import Systemd
-from enforcer.cli.output import Output
-from enforcer.cli.verbs.mount import prepare
-from enforcer.model.errors import EnforcerError, NotRunning
-from enforcer.model.escape import for_terminal
+from enforcer.cli.commands.mount import prepare
+from enforcer.frontend.control_client import Client
+from enforcer.frontend.output import Output
+from enforcer.util.errors import EnforcerError, NotRunning
+from enforcer.util.escape import for_terminal
+from enforcer.util.json_fields import text
 
 POLL_S = 2.0
 BOOT_WAITS_S = 300.0

@@ -15,11 +15,11 @@ from enforcer.install import layout
 from enforcer.install.kubernetes.files import Planned, first_rule, stated_defaults
 from enforcer.install.node import Root
 from enforcer.install.pair import settings_file
-from enforcer.model.errors import BadConfiguration
 from enforcer.policy import parse
 from enforcer.policy.document import LocatedErrors, parse_bytes
 from enforcer.policy.rules import Implicit, Policy, RuleMode, can_refuse
 from enforcer.settings import Settings
+from enforcer.util.errors import BadConfiguration
 
 _NO_RULE = "# This node had a policy before the Helm chart came, so the chart has added no rule.\n"
 

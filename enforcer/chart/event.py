@@ -11,12 +11,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from enforcer.cluster.etcd.records import utc_now
-from enforcer.cluster.kubernetes import events, node_label
-from enforcer.cluster.kubernetes.api import Api
 from enforcer.install.kubernetes import files, kubeconfig, kubelet
-from enforcer.model.errors import StoreUnavailable
 from enforcer.settings import Store, StoreKind
+from enforcer.stores.etcd.records import utc_now
+from enforcer.stores.kubernetes.connection.api import Api
+from enforcer.stores.kubernetes.nodes import node_label
+from enforcer.stores.kubernetes.workloads import events
+from enforcer.util.errors import StoreUnavailable
 
 _EVENTS = "/api/v1/namespaces/default/events"  # the place for those of a Node
 _PAUSES_S = (2, 4, 8, 16, 32)

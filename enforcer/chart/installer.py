@@ -17,16 +17,16 @@ from pathlib import Path
 from enforcer.chart import configuration, places, system_files, values
 from enforcer.chart.trees import Trees
 from enforcer.chart.values import Values
-from enforcer.cli import kubernetes
+from enforcer.cli.setup import kubernetes
 from enforcer.install import node, package
 from enforcer.install.kubernetes import files
 from enforcer.install.node import Root
 from enforcer.install.pair.services import Runner
-from enforcer.linux._switch import is_off
-from enforcer.model.errors import EnforcerError
+from enforcer.linux.switch import is_off
 from enforcer.model.places import DETACHED
 from enforcer.model.versions import UPGRADE_FIRST, is_too_old
 from enforcer.settings import Paths
+from enforcer.util.errors import EnforcerError
 
 VALUES = f"{places.RUN}/values.json"
 SAID = f"{places.RUN}/said"

@@ -6,8 +6,9 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from enforcer.boot.generator import ungated
 from enforcer.chart import places, system_files
-from enforcer.install import layout, ungated, units
+from enforcer.install import layout, units
 from enforcer.install.node import Root
 from enforcer.kernel import prerequisites, trial
 

@@ -14,7 +14,7 @@ from enforcer.install import layout, node
 from enforcer.install.kubernetes.files import ORDER
 from enforcer.install.layout import File
 from enforcer.install.node import Root
-from enforcer.linux import atomic_file
+from enforcer.linux.files import atomic_file
 
 UNITS = "/etc/systemd/system"
 _LIST = f"{places.HOME}/files"  # so that any version can remove what another one has written

@@ -11,8 +11,8 @@ from pathlib import Path
 
 from enforcer.chart import places
 from enforcer.install.node import Root
-from enforcer.linux import atomic_file
-from enforcer.linux.syncfs import syncfs
+from enforcer.linux.files import atomic_file
+from enforcer.linux.files.syncfs import syncfs
 
 
 class Trees:

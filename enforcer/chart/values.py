@@ -7,7 +7,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from enforcer.model.errors import BadConfiguration
+from enforcer.util.errors import BadConfiguration
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,12 +20,12 @@ from enforcer.chart import event, installer, obstacles, places, values
 from enforcer.chart.event import Event
 from enforcer.chart.pod import Next
 from enforcer.chart.trees import Trees
-from enforcer.cluster.kubernetes.events import MOST_CHARACTERS
 from enforcer.install.node import Root
 from enforcer.install.pair.services import Runner
-from enforcer.linux import atomic_file
-from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import for_terminal
+from enforcer.linux.files import atomic_file
+from enforcer.stores.kubernetes.workloads.events import MOST_CHARACTERS
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import for_terminal
 
 _UNIT = "enforcer-chart.service"
 _TROUBLES = (EnforcerError, OSError)

@@ -9,10 +9,10 @@ from __future__ import annotations
 from argparse import SUPPRESS
 
 from enforcer import __version__
-from enforcer.cli import _recovery_arguments as _recovery
-from enforcer.cli._recovery_arguments import _CLEAR, _SETTINGS
+from enforcer.cli import recovery_arguments as _recovery
+from enforcer.cli.recovery_arguments import _CLEAR, _SETTINGS
 from enforcer.model.effect import Effect
-from enforcer.model.options import Parser, _columns, count, path
+from enforcer.util.argparser import Parser, _columns, count, path
 
 TYPE_CHECKING = False  # typing itself would take a third of an interpreter's start
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ class _TopParser(Parser):
 
 
 def parser(first_word: str = "") -> Parser:
-    """The whole command line. ``verb`` of its result names the module of ``enforcer.cli.verbs`` to run.
+    """The whole command line. ``verb`` of its result names the module of ``enforcer.cli.commands`` to run.
 
     If the first word that was typed is a verb, the others are left out, because their parsers take long to build.
     """

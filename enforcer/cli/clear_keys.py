@@ -8,18 +8,18 @@ import errno
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import TextIO
 
-from enforcer._control_client import Client
-from enforcer.audit.loose import mappings, text
-from enforcer.cli.output import Output
-from enforcer.model._outlasting import all_keys, holds, outlasts
-from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import for_terminal
+from enforcer.daemon.offline.leftovers import Leftovers
+from enforcer.daemon.offline.lun_keys import is_foreign, owner
+from enforcer.frontend.control_client import Client
+from enforcer.frontend.output import Output
 from enforcer.model.lease import Holder
-from enforcer.model.left_keys import clear_command
-from enforcer.model.reservation import Report
-from enforcer.model.roster import Role
-from enforcer.ways_out.leftovers import Leftovers
-from enforcer.ways_out.lun_keys import is_foreign, owner
+from enforcer.model.outlasting import all_keys, holds, outlasts
+from enforcer.model.reservations.left_keys import clear_command
+from enforcer.model.reservations.reservation import Report
+from enforcer.model.reservations.roster import Role
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import for_terminal
+from enforcer.util.json_fields import mappings, text
 
 _WARNING = "Without its reservation, a node that was evicted from this LUN and still runs can write to it again."
 _OF_OTHERS = "A node that uses the LUN now can get write errors, and is no longer protected."
@@ -125,7 +125,7 @@ class ClearKeys:
             raise EnforcerError(f"{self._name} is in use here: {use}", hint="end that use first")
 
     def _heed_daemon(self, *, others: bool) -> None:
-        from enforcer.cluster.claims import fence_command
+        from enforcer.stores.claims import fence_command
 
         told: Mapping[str, object] = {}
         with contextlib.suppress(EnforcerError):

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from enforcer.cli.arguments import parser
-from enforcer.model.options import Parser
+from enforcer.util.argparser import Parser
 
 _WALK = """\
 _enforcer_words() {{

@@ -10,9 +10,9 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime
 
-from enforcer._control_client import Client
-from enforcer.model.errors import NotRunning, PermissionRefused
+from enforcer.frontend.control_client import Client
 from enforcer.model.events import ENDED_BY, LIVE, TOO_SLOW
+from enforcer.util.errors import NotRunning, PermissionRefused
 
 PAUSE_S = 1.0  # before the next try to connect
 REFUSALS = 3  # one after the other, until they are believed

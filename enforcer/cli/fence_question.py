@@ -5,15 +5,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from enforcer._control_client import Client
-from enforcer.audit.loose import mapping, mappings, text
 from enforcer.audit.sentence import in_zone
-from enforcer.cli.output import Output
-from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import for_terminal
+from enforcer.frontend.control_client import Client
+from enforcer.frontend.output import Output
+from enforcer.model.disks.volumes import WISHES
 from enforcer.model.findings import some
 from enforcer.model.lease import UNHEARD
-from enforcer.model.volumes import WISHES
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import for_terminal
+from enforcer.util.json_fields import mapping, mappings, text
 
 MOST_LEASES = 20
 

@@ -16,11 +16,11 @@ import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from enforcer._control_client import Client
-from enforcer.audit.loose import number, text
-from enforcer.lost import groups
-from enforcer.model.errors import EnforcerError, Exit, LeaseLost, LeaseTaken, NotRunning, UsageError
-from enforcer.model.escape import for_terminal
+from enforcer.frontend.control_client import Client
+from enforcer.node import groups
+from enforcer.util.errors import EnforcerError, Exit, LeaseLost, LeaseTaken, NotRunning, UsageError
+from enforcer.util.escape import for_terminal
+from enforcer.util.json_fields import number, text
 
 ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 ANSWER_S = 60.0  # beyond the time that the holder is waited for; a command has a while to end

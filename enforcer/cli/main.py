@@ -8,7 +8,7 @@ stands on (rich, the policy, the kernel part) when it runs, so ``explain`` works
 
 from __future__ import annotations
 
-from enforcer.model.interrupt import INTERRUPTED, quiet_interrupt
+from enforcer.util.interrupt import INTERRUPTED, quiet_interrupt
 
 with quiet_interrupt():
     import errno
@@ -18,15 +18,15 @@ with quiet_interrupt():
     import sys
 
     from enforcer.cli.arguments import parser
-    from enforcer.model.errors import REPORT_IT, EnforcerError, PermissionRefused
-    from enforcer.model.options import PIPE_CLOSED, STDOUT, flush_or_drop
+    from enforcer.util.argparser import PIPE_CLOSED, STDOUT, flush_or_drop
+    from enforcer.util.errors import REPORT_IT, EnforcerError, PermissionRefused
 
 TYPE_CHECKING = False  # typing itself would take a third of an interpreter's start
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from typing import TextIO
 
-    from enforcer.cli.verbs import Verb
+    from enforcer.cli.commands import Verb
 
 _BETWEEN_COLLECTIONS = 100_000  # new objects; imports and batches of records make many, but no garbage
 _HINTS = {
@@ -56,12 +56,12 @@ def _run(arguments: Sequence[str]) -> int:
             options = parser(*arguments[:1]).parse_args(arguments)
             debug = bool(getattr(options, "debug", False))
             if "socket" not in options and options.verb != "version":
-                from enforcer.cli._places import control_socket
+                from enforcer.frontend.paths import control_socket
 
                 options.socket = control_socket(getattr(options, "config", None))
-            from enforcer.cli.output import Output
+            from enforcer.frontend.output import Output
 
-            verb: Verb = importlib.import_module(f"enforcer.cli.verbs.{options.verb}")
+            verb: Verb = importlib.import_module(f"enforcer.cli.commands.{options.verb}")
         code = verb.run(options, Output())
         sys.stdout.flush()
     except KeyboardInterrupt:
@@ -109,8 +109,8 @@ def _failed(error: EnforcerError, *, debug: bool) -> int:
 
 def complain(error: EnforcerError, stream: TextIO) -> None:
     """One sentence, one hint. Only lists of mistakes have more lines."""
-    from enforcer.cli.advice import of_hint
-    from enforcer.model.escape import for_terminal
+    from enforcer.frontend.advice import of_hint
+    from enforcer.util.escape import for_terminal
 
     for line in str(error).splitlines() or [type(error).__name__]:
         stream.write(f"enforcer: {for_terminal(line, 2048)}\n")

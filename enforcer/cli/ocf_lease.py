@@ -13,10 +13,10 @@ import sys
 import time
 from enum import IntEnum
 
-from enforcer.cli._places import control_socket
 from enforcer.client import SOCKET, Client, ClientError
-from enforcer.model.errors import UsageError
+from enforcer.frontend.paths import control_socket
 from enforcer.model.lease_names import resource_of
+from enforcer.util.errors import UsageError
 
 NAME, TIMEOUT_MS = "OCF_RESKEY_name", "OCF_RESKEY_CRM_meta_timeout"  # in the environment
 LEFT_S = 3.0  # of the time limit, for the answer

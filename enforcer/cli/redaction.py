@@ -12,7 +12,7 @@ import re
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
 
-from enforcer.model.left_out import LEFT_OUT
+from enforcer.util.redact import LEFT_OUT
 
 _COMMANDS = ("command", "restart", "run", "undo", "done", "on_mounted", "on_gone")
 _NAME = r"(?:pass(?:word|wd|phrase)?|secret|token|community|credentials?|(?:api|access|private|secret|auth)[_-]?key)"

@@ -8,13 +8,13 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from enforcer._control_client import Client
-from enforcer._next_boot import layers, tables
-from enforcer._next_boot.links import Links
-from enforcer.audit.loose import mapping, mappings, text, texts
-from enforcer.cli.leased_pools import pools_of
-from enforcer.model.errors import EnforcerError
-from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.boot.fstab import layers, tables
+from enforcer.boot.fstab.links import Links
+from enforcer.cli.views.leased_pools import pools_of
+from enforcer.frontend.control_client import Client
+from enforcer.model.disks.resource import Device, DevNum, ResourceId
+from enforcer.util.errors import EnforcerError
+from enforcer.util.json_fields import mapping, mappings, text, texts
 
 if TYPE_CHECKING:
     from enforcer.umount.node_stacks import Told

@@ -11,7 +11,7 @@ import json
 import re
 
 from enforcer.audit.failures import POINTER
-from enforcer.model.left_out import LEFT_OUT, only_program, without_login
+from enforcer.util.redact import LEFT_OUT, only_program, without_login
 
 _STEP = r"(?:it cannot be prepared: )?'?[^\s']*"  # the program
 _STORE_DID = r"(?:did not|ended|talks|is|cannot be|could not|does not|has been|owes|was)\b"

@@ -8,7 +8,7 @@ import re
 import time
 from datetime import datetime, timedelta, timezone, tzinfo
 
-from enforcer.model.errors import UsageError
+from enforcer.util.errors import UsageError
 
 _UNITS = {"s": 1, "sec": 1, "m": 60, "min": 60, "h": 3600, "hour": 3600, "d": 86400, "day": 86400}
 _UNITS |= {"second": 1, "minute": 60, "w": 7 * 86400, "week": 7 * 86400}

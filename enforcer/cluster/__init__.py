@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The two seams to the cluster: who may use a resource (LeaseStore), what the cluster knows (ClusterView)."""
+"""The other cluster software of a node: Pacemaker, the stacks of cluster filesystems, and fence agents."""

@@ -34,12 +34,12 @@ import re
 from collections.abc import Awaitable, Callable, Mapping
 from typing import NamedTuple
 
-from enforcer.linux import run_async
-from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import for_terminal
-from enforcer.model.left_out import only_program
-from enforcer.model.programs import untrusted
+from enforcer.linux.processes import run_async
+from enforcer.linux.processes.trusted_programs import untrusted
 from enforcer.settings import FenceAgent
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import for_terminal
+from enforcer.util.redact import only_program
 
 DONE, IS_ON, IS_OFF = 0, 0, 2  # exit codes of off, and of status
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}

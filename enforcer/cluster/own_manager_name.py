@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from enforcer.linux import atomic_file
+from enforcer.linux.files import atomic_file
 from enforcer.model import manager_names
 
 _FILE = "manager-name"  # in the run directory; it has the published entry

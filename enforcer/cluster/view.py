@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Protocol
 
-from enforcer.model.resource import DevNum, ResourceId, UseKind
+from enforcer.model.disks.resource import DevNum, ResourceId, UseKind
 
 
 class Quorum(StrEnum):

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""enforcerd: one asyncio loop around the requests that the kernel holds."""
+"""enforcerd, which judges the kernel's requests and holds the leases. Each subject has a folder."""

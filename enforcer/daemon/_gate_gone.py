@@ -7,13 +7,13 @@ import sys
 from pathlib import Path
 
 from enforcer import settings
-from enforcer.daemon import lock
-from enforcer.daemon.detached import _publish
-from enforcer.linux import file_lock
-from enforcer.lost._no_gate import TELLING, TELLING_S
-from enforcer.lost.single_instance import is_locked
-from enforcer.model.errors import EnforcerError
+from enforcer.daemon.base import lock
+from enforcer.daemon.offline.detached import _publish
+from enforcer.linux.files import file_lock
+from enforcer.node.no_gate import TELLING, TELLING_S
+from enforcer.node.single_instance import is_locked
 from enforcer.settings import Settings
+from enforcer.util.errors import EnforcerError
 
 
 def publish(chosen: Settings) -> str:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Puts the daemon together from its features, and holds the order of start and stop.
 
-Each feature has a folder. Its ``wiring.py`` makes its parts, and returns its verbs, listeners and loops.
+Each feature has a folder. Its file in ``wiring/`` makes its parts, and returns its verbs, listeners and loops.
 
 The daemon is ready when everything local works and the self-test has passed. It does not wait for the network: as long
 as the lease store is out of reach, guarded devices are refused, and the reason says so.
@@ -25,62 +25,62 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from enforcer.audit import _inbox
+from enforcer.audit import inbox
 from enforcer.audit.record import stamp
-from enforcer.cluster import _settling
-from enforcer.daemon._cib_disks import wiring as cib_wiring
-from enforcer.daemon._hold import wiring as hold_wiring
-from enforcer.daemon._outdated import wiring as outdated_wiring
-from enforcer.daemon.backends import Guarantees, OfName, make_view
-from enforcer.daemon.claims import wiring as claims_wiring
-from enforcer.daemon.contents import wiring as contents_wiring
-from enforcer.daemon.control import Answer, Control
-from enforcer.daemon.core import Base, Start, opened_base
-from enforcer.daemon.disks import wiring as disks_wiring
-from enforcer.daemon.feature import Feature, together
-from enforcer.daemon.fencing import wiring as fencing_wiring
-from enforcer.daemon.files import Files
-from enforcer.daemon.gate import Gate
-from enforcer.daemon.health import wiring as health_wiring
-from enforcer.daemon.homes import wiring as homes_wiring
-from enforcer.daemon.judging import wiring as judging_wiring
+from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.base.tasks import Tasks
+from enforcer.daemon.config.backends import Guarantees, OfName, make_view
+from enforcer.daemon.config.cluster_memory import Remembering, unconfirmed
+from enforcer.daemon.config.files import Files
+from enforcer.daemon.config.own_session import OwnSession
+from enforcer.daemon.config.pending import Pending
+from enforcer.daemon.config.reload import Configuration, Reload
+from enforcer.daemon.control.events import to_all
+from enforcer.daemon.control.server import Answer, Control
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.fencing.blockers import InTheWay
+from enforcer.daemon.judging.gate import Gate
 from enforcer.daemon.judging.selftest_verb import SelftestVerb
-from enforcer.daemon.kubernetes import wiring as kubernetes_wiring
-from enforcer.daemon.leasing import wiring as leasing_wiring
-from enforcer.daemon.leasing._disk_leases import DiskLeases
-from enforcer.daemon.leftovers import wiring as leftovers_wiring
-from enforcer.daemon.lvm import wiring as lvm_wiring
-from enforcer.daemon.mounted import wiring as mounted_wiring
-from enforcer.daemon.named import wiring as named_wiring
-from enforcer.daemon.own_session import OwnSession
-from enforcer.daemon.pending import Pending
-from enforcer.daemon.pools import wiring as pools_wiring
-from enforcer.daemon.preparing import wiring as preparing_wiring
-from enforcer.daemon.queries import wiring as queries_wiring
-from enforcer.daemon.queries.verbs import Status
-from enforcer.daemon.reload import Configuration, Reload
-from enforcer.daemon.remembering import Remembering, unconfirmed
-from enforcer.daemon.reporting._command_notes import CommandNotes
-from enforcer.daemon.reporting._earlier_runs import last_record
-from enforcer.daemon.reporting.news import to_all
-from enforcer.daemon.reserving import wiring as reserving_wiring
-from enforcer.daemon.room import wiring as room_wiring
-from enforcer.daemon.rounds import wiring as rounds_wiring
-from enforcer.daemon.rounds._blockers import Blockers
-from enforcer.daemon.standby import wiring as standby_wiring
-from enforcer.daemon.store_opening import open_store
-from enforcer.daemon.tasks import Tasks
-from enforcer.linux.accounts import group_id
+from enforcer.daemon.leases.disk_leases import DiskLeases
+from enforcer.daemon.leases.promises import Promises
+from enforcer.daemon.leases.release.shutdown import give_back
+from enforcer.daemon.reconcile.blockers import Blockers
+from enforcer.daemon.reporting.command_notes import CommandNotes
+from enforcer.daemon.reporting.earlier_runs import last_record
+from enforcer.daemon.requests.stages.consent import Consent
+from enforcer.daemon.requests.stages.resolver import Resolver
+from enforcer.daemon.status.verbs import Status
+from enforcer.daemon.wiring import boot_hold as hold_wiring
+from enforcer.daemon.wiring import claims as claims_wiring
+from enforcer.daemon.wiring import contents as contents_wiring
+from enforcer.daemon.wiring import devices as disks_wiring
+from enforcer.daemon.wiring import fencing as fencing_wiring
+from enforcer.daemon.wiring import health as health_wiring
+from enforcer.daemon.wiring import homes as homes_wiring
+from enforcer.daemon.wiring import judging as judging_wiring
+from enforcer.daemon.wiring import kubernetes as kubernetes_wiring
+from enforcer.daemon.wiring import leases as leasing_wiring
+from enforcer.daemon.wiring import leftovers as leftovers_wiring
+from enforcer.daemon.wiring import lvm as lvm_wiring
+from enforcer.daemon.wiring import mounts as mounted_wiring
+from enforcer.daemon.wiring import named_leases as named_wiring
+from enforcer.daemon.wiring import outdated as outdated_wiring
+from enforcer.daemon.wiring import pacemaker as cib_wiring
+from enforcer.daemon.wiring import pools as pools_wiring
+from enforcer.daemon.wiring import prepare as preparing_wiring
+from enforcer.daemon.wiring import reconcile as rounds_wiring
+from enforcer.daemon.wiring import reservations as reserving_wiring
+from enforcer.daemon.wiring import space as room_wiring
+from enforcer.daemon.wiring import standby as standby_wiring
+from enforcer.daemon.wiring import status as queries_wiring
+from enforcer.daemon.wiring.core import Base, Start, opened_base
+from enforcer.daemon.wiring.feature import Feature, together
+from enforcer.daemon.wiring.store_opening import open_store
+from enforcer.linux.processes.accounts import group_id
 from enforcer.model.findings import Finding
 from enforcer.model.intent import Intent, Verdict
-from enforcer.storage.key_notes import is_in_rosters
-from enforcer.workflow.current_policy import CurrentPolicy
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.leasing.in_the_way import InTheWay
-from enforcer.workflow.leasing.promises import Promises
-from enforcer.workflow.leasing.shutdown import give_back
-from enforcer.workflow.requests.consent import Consent
-from enforcer.workflow.requests.resolver import Resolver
+from enforcer.node import boot_terms
+from enforcer.storage.reservations.key_notes import is_in_rosters
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +127,7 @@ async def put_together(
 
     # The core.
     in_rosters = is_in_rosters(Path(start.settings.paths.run_dir))
-    start = replace(start, settings=_settling.for_daemon(start.settings, in_rosters=in_rosters))
+    start = replace(start, settings=boot_terms.for_daemon(start.settings, in_rosters=in_rosters))
     outside = await stack.enter_async_context(AsyncExitStack())  # connections that end after the audit log
     configuration = Configuration(start.settings, audit_only=start.audit_only, policy_given=start.policy_given)
     silent_since = last_record(Path(start.settings.paths.log_dir))
@@ -258,7 +258,7 @@ async def put_together(
         base, report, accept, status=status, reload=reload.answer, blockers=blockers, places=mounted.places
     )
     notes = CommandNotes(Path(base.settings.paths.log_dir), base.recorder.log)
-    verbs = Feature(acting={"selftest": selftest.answer, _inbox.VERB: notes.take})
+    verbs = Feature(acting={"selftest": selftest.answer, inbox.VERB: notes.take})
     control = _control(base, together(features, health, verbs))
 
     # The start.

@@ -3,17 +3,18 @@
 
 from __future__ import annotations
 
-from enforcer.model.interrupt import INTERRUPTED, quiet_interrupt
+from enforcer.util.interrupt import INTERRUPTED, quiet_interrupt
 
 with quiet_interrupt():
     import os
     import sys
 
     from enforcer import __version__
-    from enforcer.linux import _switch, hangup
-    from enforcer.model.errors import BadConfiguration, EnforcerError, Exit, PermissionRefused
-    from enforcer.model.escape import for_terminal
-    from enforcer.model.options import Parser, path
+    from enforcer.linux import switch as linux_switch
+    from enforcer.linux.processes import hangup
+    from enforcer.util.argparser import Parser, path
+    from enforcer.util.errors import BadConfiguration, EnforcerError, Exit, PermissionRefused
+    from enforcer.util.escape import for_terminal
 
 TYPE_CHECKING = False  # typing itself would take a third of an interpreter's start
 if TYPE_CHECKING:
@@ -58,14 +59,15 @@ def kernel_switch(cmdline: str) -> str:
 def _detach(chosen: Settings) -> int:
     from pathlib import Path
 
-    from enforcer.daemon import _detaching, lock
+    from enforcer.daemon.base import lock
+    from enforcer.daemon.offline import detaching
 
     with lock.held(Path(chosen.paths.run_dir)):
-        there = _detaching.unload(chosen, _DETACH)
+        there = detaching.unload(chosen, _DETACH)
         print("enforcerd: the gate is out of force" if there else "enforcerd: no gate was in force", flush=True)
-        if there and (unrecorded := _detaching.record(chosen, _DETACH)):
+        if there and (unrecorded := detaching.record(chosen, _DETACH)):
             print(f"enforcerd: {for_terminal(unrecorded, 2048)}", flush=True)
-        for sentence in _detaching.clean_up(chosen):
+        for sentence in detaching.clean_up(chosen):
             print(f"enforcerd: {for_terminal(sentence, 2048)}", flush=True)
     return Exit.OK
 
@@ -96,29 +98,29 @@ def _start(options: Namespace, starting: Starting) -> int:
     if switch == "off":
         print("enforcerd: the kernel command line says enforcer=off, so nothing is enforced")
         return Exit.OK
-    if _switch.is_off():
+    if linux_switch.is_off():
         raise BadConfiguration("the gate is switched off on this node", hint="enforcer on")
     with quiet_interrupt():
-        from enforcer.daemon.policies import first_policy
+        from enforcer.daemon.config.policies import first_policy
         from enforcer.kernel import prerequisites
-        from enforcer.linux import priority
+        from enforcer.linux.processes import priority
     first_policy(chosen, given=bool(options.policy))  # its mistakes are told on any machine
     prerequisites.require()
     priority.go_first("enforcerd")
     with quiet_interrupt():
         import asyncio
 
-        from enforcer.daemon import lock
-        from enforcer.daemon.loop import Loop
+        from enforcer.daemon.base import lock
+        from enforcer.daemon.base.loop import Loop
         from enforcer.daemon.signals import serve
-        from enforcer.lost import _no_gate
+        from enforcer.node import no_gate
     with lock.held(Path(chosen.paths.run_dir)):
         starting.tell_keeper(Path(chosen.paths.run_dir))
-        _no_gate.await_helper(Path(chosen.paths.run_dir))
+        no_gate.await_helper(Path(chosen.paths.run_dir))
 
         def ready() -> None:
             starting.end()
-            _no_gate.forget(Path(chosen.paths.run_dir))
+            no_gate.forget(Path(chosen.paths.run_dir))
 
         audit_only = options.audit_only or switch == "audit"
         pinned = not options.no_pin
@@ -145,7 +147,7 @@ def _main(arguments: Sequence[str] | None) -> int:
         options = parser().parse_args(arguments)
         import logging
 
-        from enforcer.linux import room
+        from enforcer.linux.files import room
     logging.basicConfig(
         level=logging.DEBUG if options.verbose else logging.INFO,
         format="enforcerd: %(message)s",

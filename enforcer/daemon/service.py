@@ -10,11 +10,11 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, contextmanager
 
 from enforcer.daemon.assembly import Parts, put_together
-from enforcer.daemon.core import Start
-from enforcer.daemon.gate import Gate
-from enforcer.daemon.notify import notify
-from enforcer.daemon.tasks import Tasks
-from enforcer.daemon.workers import Workers
+from enforcer.daemon.base.notify import notify
+from enforcer.daemon.base.tasks import Tasks
+from enforcer.daemon.base.workers import Workers
+from enforcer.daemon.judging.gate import Gate
+from enforcer.daemon.wiring.core import Start
 
 log = logging.getLogger(__name__)
 _NEVER = 1 << 30

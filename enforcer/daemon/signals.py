@@ -13,13 +13,13 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from enforcer.daemon.core import Start
-from enforcer.daemon.gate import in_force
-from enforcer.daemon.notify import notify
+from enforcer.daemon.base.notify import notify
+from enforcer.daemon.judging.gate import in_force
 from enforcer.daemon.service import Service
-from enforcer.linux import hangup
+from enforcer.daemon.wiring.core import Start
 from enforcer.linux.activity import Activity
-from enforcer.lost.memory import lock_memory
+from enforcer.linux.processes import hangup
+from enforcer.linux.processes.mlock import lock_memory
 from enforcer.settings import Settings
 
 log = logging.getLogger(__name__)

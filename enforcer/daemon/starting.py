@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from enforcer.daemon.notify import notify
-from enforcer.lost.files import STARTING, write_starting
-from enforcer.model.clock import boot_ns
+from enforcer.daemon.base.notify import notify
+from enforcer.node.files import STARTING, write_starting
+from enforcer.util.clock import boot_ns
 
 LOOK_S = 0.5
 EXTEND_S = 60  # as TimeoutStartSec= of the unit

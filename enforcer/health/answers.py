@@ -6,9 +6,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from enforcer.audit.loose import mappings, text, texts
 from enforcer.health import own
 from enforcer.model.findings import BETWEEN_NODES, Finding, Severity, finding, some
+from enforcer.util.json_fields import mappings, text, texts
 
 
 def findings(status: Mapping[str, object]) -> list[Finding]:

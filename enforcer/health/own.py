@@ -5,10 +5,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from enforcer.audit.loose import mapping, mappings, number, text, texts
-from enforcer.health import _stranded, standby
+from enforcer.health import standby, stranded
 from enforcer.model.findings import CODES, Finding, finding, some
-from enforcer.model.plural import counted
+from enforcer.util.json_fields import mapping, mappings, number, text, texts
+from enforcer.util.plural import counted
 
 Status = Mapping[str, object]
 SENTENCE = 1024
@@ -159,7 +159,7 @@ def _pending(setting: Status) -> Finding:
 
 
 def _leases(status: Status) -> Iterator[Finding]:
-    yield from _stranded.findings(status)
+    yield from stranded.findings(status)
     if untold := texts(status, "untold_uses"):
         yield finding("uses-untold", "", f"the store has no room to tell other nodes that this one uses {some(untold)}")
     for kept in mappings(status, "kept"):

@@ -13,13 +13,14 @@ from dataclasses import dataclass, replace
 from functools import partial
 from shlex import quote
 
-from enforcer.model import disk_facts, node_state
-from enforcer.model._moves import to_follow
+from enforcer.model import node_state
+from enforcer.model.disks import disk_facts
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.findings import CODES, Finding, finding, some
 from enforcer.model.lease import NodeRecord
+from enforcer.model.moves import to_follow
 from enforcer.model.node_state import Gate, Guard, LunGuard, NodeState
 from enforcer.model.obstacles import Obstacle
-from enforcer.model.resource import ResourceId
 from enforcer.model.versions import UPGRADE_FIRST
 
 _UNASKED = (Guard.OFF, Guard.AUDIT)

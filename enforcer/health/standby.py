@@ -6,10 +6,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, zip_longest
 
-from enforcer.audit.loose import mapping, mappings, text
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.findings import Finding, finding, ranked, some
 from enforcer.model.obstacles import Cause, Obstacle
-from enforcer.model.resource import ResourceId
+from enforcer.util.json_fields import mapping, mappings, text
 
 _MOST_PUBLISHED, _MOST_CHARS = 40, 400
 _WORDS: Mapping[str, str] = {

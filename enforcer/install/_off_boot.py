@@ -5,8 +5,9 @@ from __future__ import annotations
 
 import sys
 
-from enforcer import _command_log, settings
+from enforcer import settings
+from enforcer.frontend import command_log
 
 if __name__ == "__main__":
     facts = {"command": "a boot with enforcer=off"}
-    sys.exit(_command_log.record(settings.for_repair(), "off", "this boot has enforcer=off, and no gate", facts) or 0)
+    sys.exit(command_log.record(settings.for_repair(), "off", "this boot has enforcer=off, and no gate", facts) or 0)

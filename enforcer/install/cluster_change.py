@@ -14,20 +14,21 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from enforcer import _command_log
+from enforcer.daemon.offline.label import unlabel
+from enforcer.frontend import command_log
 from enforcer.install import units
 from enforcer.install.lock_space import LockSpaces
 from enforcer.install.pair.services import Runner, Services
 from enforcer.keeper.watchdog_hold import Sight
 from enforcer.kernel.abi import GuardFlag, GuardState
 from enforcer.kernel.tables import Tables
-from enforcer.linux._switch import start_advice
-from enforcer.lost.files import read_promises
-from enforcer.lost.named import read_named
-from enforcer.model.errors import EnforcerError
-from enforcer.settings import Settings, StoreKind, _terms, membership
+from enforcer.linux.switch import start_advice
+from enforcer.node.files import read_promises
+from enforcer.node.named import read_named
+from enforcer.settings import Settings, StoreKind, membership
+from enforcer.settings import terms as settings_terms
 from enforcer.settings.sections import CONFIRM, Identity
-from enforcer.ways_out.label import unlabel
+from enforcer.util.errors import EnforcerError
 
 _LOCKS = {"enforcerd": "enforcerd.lock", "enforcer-keeper": "keeper.lock"}  # by unit, in the order of stopping
 
@@ -77,11 +78,11 @@ def move(before: Settings, written: Settings, runner: Runner | None, *, force: b
     ``runner`` is None without systemd. Then keeper and daemon must not run.
     ``force``: also if another node holds one of its LUNs in the old store.
     """
-    from enforcer.install._old_store import OldStore  # it loads the stores
+    from enforcer.install.old_store import OldStore  # it loads the stores
 
     check_free(before)  # before anything is stopped
     _check_watchdog(written)
-    old = OldStore(_terms.in_force(before), written)
+    old = OldStore(settings_terms.in_force(before), written)
     with _stopped(runner), _locked(Path(before.paths.run_dir)):
         check_free(before)
         notes = asyncio.run(old.leave(force=force))
@@ -91,7 +92,7 @@ def move(before: Settings, written: Settings, runner: Runner | None, *, force: b
             asyncio.run(old.stay())
             raise
         said = f"this node uses {Identity.of(written.store)} instead of {Identity.of(before.store)}"
-        notes += filter(None, [_command_log.record(written, "store-confirm", said, {"forced": force})])
+        notes += filter(None, [command_log.record(written, "store-confirm", said, {"forced": force})])
         if before.store.kind is StoreKind.SANLOCK:  # its watchdog would reset the node once the old disk is removed
             try:
                 LockSpaces(in_use=lambda: False).leave()
@@ -105,8 +106,8 @@ def move(before: Settings, written: Settings, runner: Runner | None, *, force: b
 def _check_watchdog(written: Settings) -> None:
     """Raises EnforcerError if the next keeper would not feed a watchdog that cannot be stopped."""
     run_dir = Path(written.paths.run_dir)
-    terms = _terms.read(run_dir)
-    if terms is None or not _terms.watchdog_never_stops(run_dir):
+    terms = settings_terms.read(run_dir)
+    if terms is None or not settings_terms.watchdog_never_stops(run_dir):
         return
     fed = written.lost.tiers(Path("/proc/cpuinfo").read_text(errors="replace")).watchdog_s
     if not fed or written.lost.watchdog != terms.lost.watchdog:

@@ -11,9 +11,9 @@ from pathlib import Path
 from enforcer import settings
 from enforcer.install.kubernetes.files import Planned
 from enforcer.install.pair import settings_file
-from enforcer.model.errors import BadConfiguration
 from enforcer.policy.document import Problem, parse_bytes, read_bytes
 from enforcer.settings import Settings, SettingsErrors, Store, StoreKind
+from enforcer.util.errors import BadConfiguration
 
 
 @dataclass(frozen=True, slots=True)

@@ -33,9 +33,14 @@ KUBERNETES_POLICY = _POLICY / "70-kubernetes.toml.example"  # only "setup --kube
 # These run before the package may be mounted.
 _COPIED = (
     *("linux/mountinfo.py", "linux/fstab.py"),
-    *("install/home_units.py", "_next_boot/homes.py"),
-    *("install/generator.py", "install/drop_ins.py", "install/ungated.py", "install/mount_points.py"),
-    *("install/crash_kernel.py", "_next_boot/tables.py", "_next_boot/note.py", "_next_boot/units.py"),
+    *("boot/generator/home_units.py", "boot/fstab/homes.py"),
+    *(
+        "boot/generator/generator.py",
+        "boot/generator/drop_ins.py",
+        "boot/generator/ungated.py",
+        "boot/generator/mount_points.py",
+    ),
+    *("boot/generator/crash_kernel.py", "boot/fstab/tables.py", "boot/fstab/note.py", "boot/fstab/units.py"),
 )
 _BESIDE_UNITS = {
     "upcall-mount.conf": f"{UNITS}/run-enforcer-upcall-served.mount.d/10-enforcer.conf",

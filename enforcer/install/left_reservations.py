@@ -9,10 +9,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 from enforcer.client import Client, ClientError
-from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import for_terminal
-from enforcer.model.left_keys import LeftKeys
-from enforcer.ways_out.leftovers import Leftovers
+from enforcer.daemon.offline.leftovers import Leftovers
+from enforcer.model.reservations.left_keys import LeftKeys
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import for_terminal
 
 _OVERRIDE = "ENFORCER_KEEP_RESERVATIONS"
 _LATER = "another node with mount-enforcer can do that with --force; so can sg_persist or nvme"

@@ -20,17 +20,17 @@ from pathlib import Path
 from typing import TypeVar
 
 from enforcer import settings
-from enforcer.cluster.identity import boot_id
-from enforcer.cluster.sanlock import records
-from enforcer.cluster.sanlock.area import Area
-from enforcer.cluster.sanlock.client import SOCKET, SanlockDaemon, Space, meaning
 from enforcer.keeper.watchdog_hold import Sight
-from enforcer.linux.run import systemctl
-from enforcer.lost.files import read_promises
-from enforcer.lost.named import read_named
-from enforcer.model.errors import EnforcerError
-from enforcer.model.volumes import WISHES
+from enforcer.linux.processes.run import systemctl
+from enforcer.model.disks.volumes import WISHES
+from enforcer.node.files import read_promises
+from enforcer.node.identity import boot_id
+from enforcer.node.named import read_named
 from enforcer.storage.in_time import InTime
+from enforcer.stores.sanlock import records
+from enforcer.stores.sanlock.area import Area
+from enforcer.stores.sanlock.client import SOCKET, SanlockDaemon, Space, meaning
+from enforcer.util.errors import EnforcerError
 
 T = TypeVar("T")
 _WAIT_S = 60.0  # after the drain, systemd may still end a service and unmount its filesystem

@@ -10,11 +10,12 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-from enforcer._hold import udev
+from enforcer.boot.hold import udev
 from enforcer.install import layout
 from enforcer.install.layout import File
-from enforcer.linux import atomic_file, mountinfo
-from enforcer.model.errors import EnforcerError
+from enforcer.linux import mountinfo
+from enforcer.linux.files import atomic_file
+from enforcer.util.errors import EnforcerError
 
 LATER_PYTHONS = 12  # minor versions
 NEEDED_AT_START = ("/etc/enforcer", "/var/lib/enforcer", "/var/log/enforcer")

@@ -15,27 +15,27 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from enforcer import settings
-from enforcer._hold import rebuilding, switch
-from enforcer._next_boot import note, tables
-from enforcer.cluster import _settling
-from enforcer.cluster.identity import holder, node_name
-from enforcer.cluster.machine import Machine
-from enforcer.daemon import _detaching
-from enforcer.install import _sanlock_name, layout, left_reservations, safe_boot, seal, ungated
+from enforcer.boot.fstab import note, tables
+from enforcer.boot.generator import ungated
+from enforcer.boot.hold import rebuilding, switch
+from enforcer.daemon.offline import detaching
+from enforcer.daemon.offline.label import unlabel
+from enforcer.daemon.offline.leftovers import Leftovers
+from enforcer.install import _sanlock_name, layout, left_reservations, safe_boot, seal
 from enforcer.install.lock_space import LockSpaces, Uses
 from enforcer.install.node import Root
 from enforcer.install.units import NOT_REQUIRES, RESTART, has_systemd, requiring
 from enforcer.kernel import pins, prerequisites, upgrade
-from enforcer.linux._switch import OFF, start_advice
-from enforcer.lost import _no_gate
-from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import for_terminal
+from enforcer.linux.switch import OFF, start_advice
 from enforcer.model.places import CONTROL_SOCKET
+from enforcer.node import boot_terms, no_gate
+from enforcer.node.identity import holder, node_name
+from enforcer.node.machine import Machine
 from enforcer.policy import parse
-from enforcer.settings import _terms
-from enforcer.storage import _unwatched_disk
-from enforcer.ways_out.label import unlabel
-from enforcer.ways_out.leftovers import Leftovers
+from enforcer.settings import terms
+from enforcer.storage import unwatched_disk
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import for_terminal
 
 DAEMONS = ("enforcerd", "enforcer-keeper", "enforcer-revoker")
 _ENABLED = Path("/etc/systemd/system/remote-fs.target.wants")
@@ -87,7 +87,7 @@ def reboot_notice() -> None:
 def _remember_boot() -> None:
     """An older daemon runs on and writes no boot down. Without this, a crash would leave its leases stranded."""
     with contextlib.suppress(EnforcerError, OSError):
-        chosen = _settling.settle(_terms.as_wanted(settings.load(fencing=False)), lambda running: running)
+        chosen = boot_terms.settle(terms.as_wanted(settings.load(fencing=False)), lambda running: running)
         me = holder(node_name(chosen.node.name), Path(chosen.paths.run_dir))
         Machine(me, Path(chosen.paths.state_dir)).remember()
 
@@ -119,7 +119,7 @@ def detach_command(run_dir: Path) -> str:
     A keeper that sees the gate vanish assumes that disks are in use, and its watchdog could reset the drained node. So
     it stops first, unless its watchdog cannot be stopped.
     """
-    stop_keeper = [] if _terms.watchdog_never_stops(run_dir) else ["systemctl stop enforcer-keeper"]
+    stop_keeper = [] if terms.watchdog_never_stops(run_dir) else ["systemctl stop enforcer-keeper"]
     return " && ".join(["enforcer drain", "systemctl stop enforcerd", *stop_keeper, "enforcerd --detach"])
 
 
@@ -167,23 +167,23 @@ def _end_enforcement() -> None:
         LockSpaces(uses.exist).leave()
     except EnforcerError as error:  # a silent sanlock must not keep the package for ever
         _say(f"{error}\n  hint: {error.hint}")
-    if _detaching.unload(chosen, "package removal"):
-        _detaching.record(chosen, "package removal")
-    _no_gate.forget(Path(chosen.paths.run_dir))
+    if detaching.unload(chosen, "package removal"):
+        detaching.record(chosen, "package removal")
+    no_gate.forget(Path(chosen.paths.run_dir))
     Path("/", OFF).unlink(missing_ok=True)
     for sentence in leftovers.give_back_devices(left):
         _say(for_terminal(sentence, 2048))
 
 
 def _announce(chosen: settings.Settings) -> None:
-    from enforcer.install._removal import announce  # it loads every store
+    from enforcer.install.removal import announce  # it loads every store
 
     for sentence in announce(chosen):
         _say(for_terminal(sentence, 4096))
 
 
 def _leave_kubernetes(chosen: settings.Settings) -> None:
-    from enforcer.install._removal import forget_renewals
+    from enforcer.install.removal import forget_renewals
 
     # In this order: if the settings have a mistake, only the mark tells that this node may have a label.
     for sentence in filter(None, (unlabel(chosen), forget_renewals(chosen))):
@@ -210,7 +210,7 @@ def remove() -> None:
             ["systemctl", "-q", "--no-reload", "disable", "enforcer-drain", "enforcer-metrics.timer", *DAEMONS]
         )
     _sanlock_name.remove()
-    _unwatched_disk.set_to("")
+    unwatched_disk.set_to("")
     with contextlib.suppress(OSError):
         Path(layout.ON_ZFS).unlink(missing_ok=True)
         Path(layout.EARLY).unlink(missing_ok=True)

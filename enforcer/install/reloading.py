@@ -16,10 +16,10 @@ from pathlib import Path
 
 from enforcer import settings
 from enforcer.client import Client, ClientError
-from enforcer.cluster.keeper_state import read_state
-from enforcer.model.clock import boot_ns
-from enforcer.model.errors import EnforcerError, Exit
-from enforcer.model.escape import for_terminal
+from enforcer.node.keeper_state import read_state
+from enforcer.util.clock import boot_ns
+from enforcer.util.errors import EnforcerError, Exit
+from enforcer.util.escape import for_terminal
 
 _ANSWER_S = 50.0  # systemd waits 60 s
 _SILENT_S = 5.0  # for a keeper that has written no state: it is about to, or is of an older version

@@ -11,13 +11,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from enforcer._control_client import Client, Refused
-from enforcer._hold import switch, system_stacks
-from enforcer._hold.exposure import CODE
-from enforcer._hold.rebuilding import Rebuilder, Result
+from enforcer.boot.hold import switch, system_stacks
+from enforcer.boot.hold.exposure import CODE
+from enforcer.boot.hold.rebuilding import Rebuilder, Result
+from enforcer.frontend.control_client import Client, Refused
 from enforcer.health import answers
-from enforcer.model.errors import EnforcerError, NotListening
 from enforcer.model.findings import Finding, ranked
+from enforcer.util.errors import EnforcerError, NotListening
 
 WAIT_S = 300.0  # the daemon reads every guarded disk, and each initramfs
 

@@ -19,8 +19,9 @@ from collections.abc import Collection, Iterator
 from pathlib import Path, PurePath
 from typing import NamedTuple
 
-from enforcer.install.mount_points import WAITING
-from enforcer.linux import atomic_file, file_lock, mountinfo
+from enforcer.boot.generator.mount_points import WAITING
+from enforcer.linux import mountinfo
+from enforcer.linux.files import atomic_file, file_lock
 
 RECORD = "var/lib/enforcer/sealed.json"
 _MARK = "trusted.enforcer.sealed"

@@ -9,10 +9,10 @@ from pathlib import Path
 from time import sleep
 
 from enforcer import settings
+from enforcer.daemon.offline.label import unlabel
 from enforcer.kernel.tables import open_pinned
-from enforcer.model.errors import EnforcerError
 from enforcer.settings import Settings
-from enforcer.ways_out.label import unlabel
+from enforcer.util.errors import EnforcerError
 
 _FIRST_PAUSE_S = 5  # on a node of the control plane, the API server starts after the kubelet
 _MOST_PAUSE_S = 60  # a node that has left its cluster never gets an answer

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Raises the count of a virtual machine's boot, by which a restored copy is known (``cluster/etcd/boot_counts.py``).
+"""Raises the count of a virtual machine's boot, by which a restored copy is known (``stores/etcd/boot_counts.py``).
 
 The count is the boot clock in seconds. So it grows whatever has become of the last one, and tells when the next is due.
 """
@@ -13,19 +13,19 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from enforcer.cluster import machine
-from enforcer.cluster.session import SessionFacts
-from enforcer.lost.options import Pauses
-from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS
-from enforcer.model.errors import EnforcerError
 from enforcer.model.guarantee import clock_may_stop
 from enforcer.model.lease import Holder
+from enforcer.node import machine
+from enforcer.node.session import SessionFacts
 from enforcer.settings import Settings
-from enforcer.settings._terms import may_hold_leases
+from enforcer.settings.lost import Pauses
+from enforcer.settings.terms import may_hold_leases
+from enforcer.util.clock import boot_ns
+from enforcer.util.errors import EnforcerError
 
 if TYPE_CHECKING:
-    from enforcer.cluster.etcd.boot_counts import BootCounts
+    from enforcer.stores.etcd.boot_counts import BootCounts
 
 log = logging.getLogger("enforcer-keeper")
 EVERY_S = 300  # each write stays in etcd's history

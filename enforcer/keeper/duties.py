@@ -18,12 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from enforcer import settings
-from enforcer.cluster import _offers
-from enforcer.cluster._boot_names import former_names
-from enforcer.cluster.identity import forget_session, holder, node_name, write_session
-from enforcer.cluster.machine import Machine
-from enforcer.cluster.session import SessionFacts
-from enforcer.keeper import _gate_report
+from enforcer.keeper import gate_report
 from enforcer.keeper.counting import Counting
 from enforcer.keeper.in_force import InForce, end_promises, renew_s, under_terms
 from enforcer.keeper.progress import Progress
@@ -31,19 +26,25 @@ from enforcer.keeper.revoker import Patience, end_if_hung
 from enforcer.keeper.watchdog_hold import Lifeline
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables, open_pinned
-from enforcer.linux import hangup, priority
-from enforcer.linux.small_file import content
-from enforcer.lost.files import write_deadline
-from enforcer.model.clock import boot_ns
-from enforcer.model.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
+from enforcer.linux.files.small_file import content
+from enforcer.linux.processes import hangup, priority
 from enforcer.model.guarantee import Tiers
-from enforcer.settings import Settings, StoreKind, _terms, membership
+from enforcer.node import guarantee_offer
+from enforcer.node.files import write_deadline
+from enforcer.node.former_names import former_names
+from enforcer.node.identity import forget_session, holder, node_name, write_session
+from enforcer.node.machine import Machine
+from enforcer.node.session import SessionFacts
+from enforcer.settings import Settings, StoreKind, membership
+from enforcer.settings import terms as settings_terms
+from enforcer.util.clock import boot_ns
+from enforcer.util.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
 
 if TYPE_CHECKING:
-    from enforcer.cluster.etcd.access import EtcdAccess
-    from enforcer.cluster.etcd.session import EtcdSession
-    from enforcer.cluster.kubernetes.api import Api
-    from enforcer.cluster.kubernetes.session import KubernetesSession
+    from enforcer.stores.etcd.connection.access import EtcdAccess
+    from enforcer.stores.etcd.session import EtcdSession
+    from enforcer.stores.kubernetes.connection.api import Api
+    from enforcer.stores.kubernetes.session import KubernetesSession
 
     Session = EtcdSession | KubernetesSession
 
@@ -105,7 +106,7 @@ class Keeper:
             log.error("cannot reload the settings, the previous ones stay in force: %s", error.for_journal())
             self._in_force.not_reloaded(began_ns, error.for_journal())
             return
-        _offers.note(self._run_dir, fresh)
+        guarantee_offer.note(self._run_dir, fresh)
         if changed:
             self._reached_by = store
         reached = f"{store.kind} is reached by {' '.join(store.endpoints)} now"
@@ -145,14 +146,14 @@ class Keeper:
 
     async def _follow_name(self) -> None:
         """Take the name that a new daemon has put into the terms. No lease has the old one then."""
-        file = f"{self._run_dir}/{_terms.FILE}"
+        file = f"{self._run_dir}/{settings_terms.FILE}"
         before = b""
         while True:
             await asyncio.sleep(_LOOK_S)
             with contextlib.suppress(OSError):
-                if (now := content(file)) != before and (terms := _terms.read(self._run_dir)):
+                if (now := content(file)) != before and (terms := settings_terms.read(self._run_dir)):
                     before = now
-                    if terms.node.name != self._holder.node and _terms.are_for(terms, self._settings.store):
+                    if terms.node.name != self._holder.node and settings_terms.are_for(terms, self._settings.store):
                         self._rename(terms.node.name)
 
     def _rename(self, name: str) -> None:
@@ -177,14 +178,14 @@ class Keeper:
     def _make_session(self) -> tuple[EtcdAccess | Api, Session]:
         store, state_dir = self._settings.store, Path(self._settings.paths.state_dir)
         if store.kind is StoreKind.KUBERNETES:
-            from enforcer.cluster.kubernetes.api import Api
-            from enforcer.cluster.kubernetes.session import KubernetesSession
+            from enforcer.stores.kubernetes.connection.api import Api
+            from enforcer.stores.kubernetes.session import KubernetesSession
 
             api = Api(self._reached_by)
             return api, KubernetesSession(api, store, self._holder, self._run_dir, state_dir)
-        from enforcer.cluster.etcd.access import EtcdAccess
-        from enforcer.cluster.etcd.same_cluster import SameCluster
-        from enforcer.cluster.etcd.session import EtcdSession
+        from enforcer.stores.etcd.connection.access import EtcdAccess
+        from enforcer.stores.etcd.same_cluster import SameCluster
+        from enforcer.stores.etcd.session import EtcdSession
 
         access, ttl_s = EtcdAccess(self._reached_by, self._holder.node), int(store.deadlines().ttl_s)
         same = SameCluster(access, state_dir, store.cluster, self._holder.node)
@@ -194,7 +195,7 @@ class Keeper:
         return access, session
 
     async def _keep_session(self) -> None:
-        from enforcer.cluster.etcd.client import EtcdRefused
+        from enforcer.stores.etcd.connection.client import EtcdRefused
 
         access, session = self._make_session()
         self._access = access
@@ -335,7 +336,7 @@ class Keeper:
 
     async def _watch_gate(self) -> None:
         def watch() -> None:
-            report = _gate_report.GateReport(self._settings, _gate_report.run_helper)
+            report = gate_report.GateReport(self._settings, gate_report.run_helper)
             while not over.wait(_LOOK_S):
                 report.turn(boot_ns(), has_gate=bool(self._gate_inode()))
 

@@ -14,13 +14,14 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from enforcer.cluster import _settling
-from enforcer.cluster.identity import forget_session, promise_nothing
-from enforcer.cluster.keeper_state import FILE, KeeperState, last_ttl_s, read_state, write_state
-from enforcer.linux.late_writes import LateWrites
-from enforcer.lost.files import read_deadline
+from enforcer.linux.files.late_writes import LateWrites
 from enforcer.model.deadlines import Deadlines
-from enforcer.settings import Settings, StoreKind, _terms
+from enforcer.node import boot_terms
+from enforcer.node.files import read_deadline
+from enforcer.node.identity import forget_session, promise_nothing
+from enforcer.node.keeper_state import FILE, KeeperState, last_ttl_s, read_state, write_state
+from enforcer.settings import Settings, StoreKind
+from enforcer.settings import terms as settings_terms
 from enforcer.settings.changes import KEEPER, after_reload, differing, values
 
 log = logging.getLogger(KEEPER)
@@ -29,22 +30,22 @@ _LEAST_RENEW_S = 1.0
 
 def under_terms(chosen: Settings, cpuinfo: str) -> Settings:
     """Settle the terms, with the wanted times for self-fencing unless something depends on the old ones."""
-    wanted = within_session(_terms.as_wanted(chosen))
+    wanted = within_session(settings_terms.as_wanted(chosen))
     run_dir = Path(wanted.paths.run_dir)
 
     def retimed(terms: Settings) -> Settings:
         old = terms.lost.tiers(cpuinfo)
         new = wanted.lost.tiers(cpuinfo)
         drops_watchdog = old.watchdog_s and not (new.watchdog_s and wanted.lost.watchdog == terms.lost.watchdog)
-        if drops_watchdog and (run_dir / _terms.WATCHDOG_RUNS).exists():
+        if drops_watchdog and (run_dir / settings_terms.WATCHDOG_RUNS).exists():
             return terms
         if drops_watchdog or (old != new and (old.cut_s or old.watchdog_s)):
             end_promises(run_dir)  # first: a grant that begins after the next line must not promise the old times
-            if _settling.are_binding(run_dir, terms):
+            if boot_terms.are_binding(run_dir, terms):
                 return terms
         return replace(terms, lost=wanted.lost)
 
-    return _settling.settle(wanted, retimed)
+    return boot_terms.settle(wanted, retimed)
 
 
 def end_promises(run_dir: Path) -> None:
@@ -118,7 +119,7 @@ class InForce:
 
     def reloaded(self, began_ns: int, fresh: Settings) -> list[str]:
         """Note a reload. Returns the names of the changed settings that it has not applied."""
-        read = values(_terms.as_wanted(fresh), KEEPER)
+        read = values(settings_terms.as_wanted(fresh), KEEPER)
         now = after_reload(self._state.settings, read)
         self._write(replace(self._state, settings=now, reloaded_ns=began_ns, reload_error=""))
         return differing(now, read)

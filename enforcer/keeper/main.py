@@ -11,14 +11,14 @@ that would take it.
 
 from __future__ import annotations
 
-from enforcer.model.interrupt import quiet_interrupt
+from enforcer.util.interrupt import quiet_interrupt
 
 with quiet_interrupt():
     import sys
 
-    from enforcer.linux import hangup
-    from enforcer.lost import single_instance
-    from enforcer.model.options import Parser, path
+    from enforcer.linux.processes import hangup
+    from enforcer.node import single_instance
+    from enforcer.util.argparser import Parser, path
 
 TYPE_CHECKING = False  # typing itself would take a third of an interpreter's start
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ def _stay_small(endpoints: Sequence[str]) -> None:
     """
     import threading
 
-    from enforcer.lost.memory import STACK_BYTES
+    from enforcer.linux.processes.mlock import STACK_BYTES
 
     threading.stack_size(STACK_BYTES)
     if "asyncio" not in sys.modules and not any(url.lower().startswith("https:") for url in endpoints):
@@ -75,8 +75,8 @@ def _serve(config: Path | None) -> None:
         from pathlib import Path
 
         from enforcer.keeper.duties import Keeper, serve
-        from enforcer.linux import priority
-        from enforcer.lost.memory import lock_memory
+        from enforcer.linux.processes import priority
+        from enforcer.linux.processes.mlock import lock_memory
 
     run_dir = Path(chosen.paths.run_dir)
     run_dir.mkdir(parents=True, exist_ok=True, mode=0o755)

@@ -23,14 +23,14 @@ from queue import Empty, SimpleQueue
 
 from enforcer.kernel import upcall_mount
 from enforcer.kernel.abi import PROBE, UPCALL
-from enforcer.linux import priority
 from enforcer.linux.activity import SLOW_S, Activity
 from enforcer.linux.descriptors import pidfd_open, pidfd_send_signal
-from enforcer.linux.small_file import content
-from enforcer.lost import lingering
-from enforcer.lost.files import read_starting
-from enforcer.model.clock import boot_ns
-from enforcer.model.left_out import only_program
+from enforcer.linux.files.small_file import content
+from enforcer.linux.processes import priority
+from enforcer.node import lingering
+from enforcer.node.files import read_starting
+from enforcer.util.clock import boot_ns
+from enforcer.util.redact import only_program
 
 log = logging.getLogger(__name__)
 STARTING_NS = 20_000_000_000  # how long a start may go without progress while it leaves callers waiting

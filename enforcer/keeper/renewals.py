@@ -18,11 +18,11 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
-from enforcer.cluster.sanlock.area import Area, Delta
-from enforcer.cluster.sanlock.client import SOCKET, SanlockDaemon, Space
-from enforcer.model.clock import boot_ns
-from enforcer.model.errors import StoreUnavailable
 from enforcer.settings import Store
+from enforcer.stores.sanlock.area import Area, Delta
+from enforcer.stores.sanlock.client import SOCKET, SanlockDaemon, Space
+from enforcer.util.clock import boot_ns
+from enforcer.util.errors import StoreUnavailable
 
 log = logging.getLogger(__name__)
 LOOK_S = 1.0

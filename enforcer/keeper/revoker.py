@@ -14,9 +14,9 @@ from pathlib import Path
 
 from enforcer.linux.activity import Activity
 from enforcer.linux.descriptors import pidfd_open, pidfd_send_signal
-from enforcer.lost.files import BEAT_NS, read_beat, read_deadline, read_promises
-from enforcer.lost.named import read_named
-from enforcer.model.clock import boot_ns
+from enforcer.node.files import BEAT_NS, read_beat, read_deadline, read_promises
+from enforcer.node.named import read_named
+from enforcer.util.clock import boot_ns
 
 log = logging.getLogger(__name__)
 _SLOW_NS = 20_000_000_000  # the upper limit. It is short, because nobody replaces the revoker if the keeper fails too.

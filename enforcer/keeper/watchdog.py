@@ -20,7 +20,7 @@ from enum import IntFlag
 from pathlib import Path
 from typing import Protocol
 
-from enforcer.model.errors import EnforcerError
+from enforcer.util.errors import EnforcerError
 
 
 class Can(IntFlag):

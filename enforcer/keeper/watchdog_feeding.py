@@ -22,8 +22,8 @@ from pathlib import Path
 from enforcer.keeper.watchdog import NoWatchdog, Watchdog, programmed_s
 from enforcer.kernel.abi import GuardFlag, GuardState
 from enforcer.kernel.tables import Tables
-from enforcer.model.clock import boot_ns
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
+from enforcer.util.clock import boot_ns
 
 MEALS = 5  # within the time-out that the device was told
 

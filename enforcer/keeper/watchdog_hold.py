@@ -12,14 +12,14 @@ from enforcer.keeper import watchdog
 from enforcer.keeper.watchdog_feeding import Feeder, used
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables, open_pinned
-from enforcer.lost._no_gate import DISARMED
-from enforcer.lost.files import read_beat, read_deadline, read_promises, read_resets
-from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS
-from enforcer.model.errors import EnforcerError
+from enforcer.model.disks.resource import DevNum
 from enforcer.model.guarantee import Tiers
-from enforcer.model.resource import DevNum
-from enforcer.settings._terms import NOWAYOUT, WATCHDOG_RUNS
+from enforcer.node.files import read_beat, read_deadline, read_promises, read_resets
+from enforcer.node.no_gate import DISARMED
+from enforcer.settings.terms import NOWAYOUT, WATCHDOG_RUNS
+from enforcer.util.clock import boot_ns
+from enforcer.util.errors import EnforcerError
 
 log = logging.getLogger("enforcer-keeper")
 _WATCHDOGS = Path("/sys/class/watchdog")

@@ -14,7 +14,7 @@ from itertools import takewhile
 
 from enforcer.kernel import abi
 from enforcer.kernel.libbpf import library, on_ring_record
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 
 AT_ONCE = 32  # events between two turns of the loop: thousands pile up while no daemon runs
 RING_BYTES = 1 << 20  # bpf/maps.h

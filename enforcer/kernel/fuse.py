@@ -11,7 +11,7 @@ import struct
 from dataclasses import dataclass
 from enum import IntEnum
 
-from enforcer.model.errors import EnforcerError
+from enforcer.util.errors import EnforcerError
 
 ROOT_NODE, FILE_NODE = 1, 2
 FILE_NAME = b"anchor"

@@ -16,7 +16,7 @@ from functools import cache
 from typing import Any
 
 from enforcer.linux import distribution
-from enforcer.model.errors import EnforcerError, PrerequisiteMissing
+from enforcer.util.errors import EnforcerError, PrerequisiteMissing
 
 _SEARCH = (
     f"{sys.base_prefix}/lib/carried/libbpf.so.1",  # a tree of the Helm chart, whose glibc may not fit the host's

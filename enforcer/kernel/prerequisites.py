@@ -13,7 +13,7 @@ from pathlib import Path
 
 from enforcer.kernel import hooks, program
 from enforcer.linux import boot_loader, distribution
-from enforcer.model.errors import EnforcerError, PermissionRefused, PrerequisiteMissing
+from enforcer.util.errors import EnforcerError, PermissionRefused, PrerequisiteMissing
 
 _HOOK = "bpf_lsm_file_open"
 _CAPABILITIES = {"CAP_SYS_ADMIN": 21, "CAP_SYS_PTRACE": 19, "CAP_BPF": 39, "CAP_PERFMON": 38}

@@ -24,8 +24,8 @@ from enforcer.kernel import pins as pinned
 from enforcer.kernel.libbpf import KernelError, library
 from enforcer.kernel.tables import Table, Tables, start_ticks
 from enforcer.linux.presence import exists
-from enforcer.model.errors import EnforcerError, Exit
 from enforcer.model.versions import UPGRADE_FIRST
+from enforcer.util.errors import EnforcerError, Exit
 
 log = logging.getLogger(__name__)
 CGROUP_ROOT = Path("/sys/fs/cgroup")

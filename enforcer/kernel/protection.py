@@ -13,8 +13,8 @@ from enforcer.kernel import pins as pinned
 from enforcer.kernel.abi import Part, PartKind
 from enforcer.kernel.libbpf import KernelError, run_program
 from enforcer.kernel.tables import Table
-from enforcer.model.clock import boot_ns
-from enforcer.model.errors import NotRunning
+from enforcer.util.clock import boot_ns
+from enforcer.util.errors import NotRunning
 
 _AT_FDCWD, _STATX_MNT_ID_UNIQUE = -100, 0x4000
 _STATX_MNT_ID = 0x1000

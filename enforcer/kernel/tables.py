@@ -14,8 +14,8 @@ from typing import Generic, TypeVar
 from enforcer.kernel import abi
 from enforcer.kernel.decide import short_name, short_slot
 from enforcer.kernel.libbpf import KernelError, library
-from enforcer.linux import process
-from enforcer.model.resource import DevNum
+from enforcer.linux.processes import process
+from enforcer.model.disks.resource import DevNum
 
 T = TypeVar("T", bound=C.Structure)
 

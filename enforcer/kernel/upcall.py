@@ -4,8 +4,8 @@
 Reading the attribute ``user.enforcer.ask`` of that file is the question of a gate that sleeps in the kernel; the
 value given back is its verdict. Requests are answered in any order, so one slow store holds up nobody else. On
 INTERRUPT the request is answered with EINTR at once, because the caller has a signal to handle; what was asked is
-kept by :mod:`enforcer.workflow.requests.pending`, and a restarted syscall joins it. A call that
-would not be restarted goes on waiting (``_interrupts.py``).
+kept by :mod:`enforcer.daemon.judging.pending`, and a restarted syscall joins it. A call that
+would not be restarted goes on waiting (``interrupts.py``).
 
 ``user.enforcer.probe`` is for the keeper: it is answered by the same loop, so an answer proves progress.
 
@@ -33,8 +33,9 @@ from enforcer.kernel import anchor, fuse
 from enforcer.kernel.abi import ASK, PROBE, SERVED
 from enforcer.kernel.fuse import Opcode
 from enforcer.kernel.libbpf import KernelError
-from enforcer.linux import process, selinux
-from enforcer.model.clock import boot_ns
+from enforcer.linux import selinux
+from enforcer.linux.processes import process
+from enforcer.util.clock import boot_ns
 
 START_NS = 10_000_000_000
 _LOOK_NS = 20_000_000

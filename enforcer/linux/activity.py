@@ -17,8 +17,8 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
-from enforcer.linux.process import PROC, status_field
-from enforcer.linux.small_file import content
+from enforcer.linux.files.small_file import content
+from enforcer.linux.processes.process import PROC, status_field
 
 SLOW_S = 60.0  # the usual upper limit: systemd gives a mount 90 s
 _GIL_NS = 5_000_000  # a thread that waits for the global lock wakes this often (sys.getswitchinterval)

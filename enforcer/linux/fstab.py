@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Parses fstab(5). It is part of the generator's early copy (see ``install/generator.py``).
+"""Parses fstab(5). It is part of the generator's early copy (see ``boot/generator/generator.py``).
 
 mount(8) and systemd split a line alike, but differ in escapes and in the lines that they skip. ``parse`` follows
 mount(8) (mnt_parse_table_line in libmount), and ``parse_as_systemd`` follows getmntent(3).

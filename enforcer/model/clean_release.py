@@ -7,14 +7,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from enforcer.model import extents
-from enforcer.model.extents import Extents
-from enforcer.model.resource import ResourceId
+from enforcer.model.disks import extents
+from enforcer.model.disks.extents import Extents
+from enforcer.model.disks.resource import ResourceId
 
 
 @dataclass(frozen=True, slots=True)
 class CleanRelease:
-    """``state``: of the filesystem, in the words of ``storage/vetoes/recovery.py``. ``at``: RFC 3339, for people."""
+    """``state``: of the filesystem, in the words of ``storage/marks/recovery.py``. ``at``: RFC 3339, for people."""
 
     resource: ResourceId
     node: str

@@ -6,9 +6,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from enforcer.model.disks.resource import Device, DevNum, Mode, UseKind
 from enforcer.model.effect import Effect
 from enforcer.model.lease import HeldLease
-from enforcer.model.resource import Device, DevNum, Mode, UseKind
 from enforcer.model.workload import Workload
 
 __all__ = ["DENIED", "Caller", "Effect", "Intent", "Judged", "Source", "Verdict", "Waited"]

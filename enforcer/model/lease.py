@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from enforcer.model.clean_release import CleanRelease
-from enforcer.model.errors import EnforcerError, needs_rebuild
-from enforcer.model.extents import Extents
-from enforcer.model.resource import Mode, ResourceId
+from enforcer.model.disks.extents import Extents
+from enforcer.model.disks.resource import Mode, ResourceId
+from enforcer.util.errors import EnforcerError, needs_rebuild
 
 
 class Guarantee(StrEnum):
@@ -32,7 +32,7 @@ POD, CLAIM = "pod", "claim"  # facts of a lease in Kubernetes, as NAMESPACE/NAME
 HOST = "host"  # the fact of a lease that tells its holder's host name, where that is not the node's
 COPY = "copy"  # the fact of a lease whose holder has a rule that calls its LUNs copies
 UNREADABLE = "unreadable"  # the boot id in a session or lease that cannot be read; its holder counts as live
-UNHEARD = "unheard-"  # begins the boot id of a node that has not reported to a rebuilt store (cluster/rebuilding.py)
+UNHEARD = "unheard-"  # begins the boot id of a node that has not reported to a rebuilt store (stores/rebuilding.py)
 
 
 class Standing(StrEnum):
@@ -51,9 +51,9 @@ class Holder:
     node: str
     boot_id: str
     session: str
-    # The earlier boots that it proves to be over (``cluster/machine.py``). None: its program vouches for all of them.
+    # The earlier boots that it proves to be over (``node/machine.py``). None: its program vouches for all of them.
     after: tuple[str, ...] | None = field(default=None, compare=False, repr=False)
-    # (boot id, last count) as its disk has them. On etcd they narrow ``after`` (``cluster/etcd/boot_counts.py``).
+    # (boot id, last count) as its disk has them. On etcd they narrow ``after`` (``stores/etcd/boot_counts.py``).
     counts: tuple[tuple[str, int], ...] = field(default=(), compare=False, repr=False)
 
     def follows(self, boot_id: str) -> bool:

@@ -2,9 +2,9 @@
 """Names of leases that are for no disk: a virtual address, a licence, a job that one node may run at a time.
 
 In the lease store such a name is a resource like a LUN, so everything that is true of leases is true of these, too. It
-begins with ``name:``. No disk is called so: the name of a LUN begins with a kind and a dash (``storage/names.py``).
-What follows is what people typed, in the alphabet of those names, everything else as ``%XX``. So each name has one
-resource, and each resource one name.
+begins with ``name:``. No disk is called so: the name of a LUN begins with a kind and a dash
+(``storage/identity/names.py``). What follows is what people typed, in the alphabet of those names, everything else as
+``%XX``. So each name has one resource, and each resource one name.
 
 Two names that look alike must not be two leases. So a name is normalised (NFC), and whatever cannot be seen is refused.
 """
@@ -14,9 +14,9 @@ from __future__ import annotations
 import unicodedata
 from urllib.parse import unquote
 
-from enforcer.model.errors import UsageError
-from enforcer.model.pools import is_pool
-from enforcer.model.resource import ResourceId
+from enforcer.model.disks.pools import is_pool
+from enforcer.model.disks.resource import ResourceId
+from enforcer.util.errors import UsageError
 
 PREFIX = "name:"
 MOST_BYTES = 64  # in UTF-8

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """One resource on one node, from the first ask to the last release: (state, event) -> (state, actions), pure.
 
-``workflow/leasing`` asks here what follows from what happened and does it; ``tools/model`` drives the same
+``daemon/leases`` asks here what follows from what happened and does it; ``tools/model`` drives the same
 function through every order of events for two nodes. So what is explored is what runs.
 
 The rules, each of which a mutant breaks:
@@ -23,9 +23,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import Enum, StrEnum
 
-from enforcer.model._replace import replace
+from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import SELF_FENCING, Guarantee
-from enforcer.model.resource import Mode
+from enforcer.util.replace import replace
 
 
 class Phase(StrEnum):

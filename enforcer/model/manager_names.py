@@ -11,11 +11,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from shlex import quote
 
-from enforcer.model.disk_content import short_hash
-from enforcer.model.disk_facts import MANAGER_NAME
+from enforcer.model.disks.disk_content import short_hash
+from enforcer.model.disks.disk_facts import MANAGER_NAME
 from enforcer.model.findings import Finding, finding
 from enforcer.model.lease import NodeRecord
-from enforcer.model.roster import Boot, boot_of
+from enforcer.model.reservations.roster import Boot, boot_of
 
 
 def entry(boot_id: str, name: str, cluster: str = "") -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from enforcer.model.escape import PATH_LIMIT, for_terminal
+from enforcer.util.escape import PATH_LIMIT, for_terminal
 
 MOST = 16  # mount points or resources that are told of one filesystem
 NOBODY = -1  # in the place of a user id

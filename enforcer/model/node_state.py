@@ -29,9 +29,9 @@ from enum import StrEnum
 from itertools import groupby
 from typing import Any, NamedTuple
 
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.findings import Severity
 from enforcer.model.obstacles import Obstacle
-from enforcer.model.resource import ResourceId
 
 SMALL_BYTES = 960  # as a string of JSON; with all that belongs to it, such a state fits into sanlock's 1 KiB
 _MOST_PARTS = 40  # that differ from their LUNs

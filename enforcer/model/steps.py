@@ -11,10 +11,10 @@ import logging
 from collections.abc import Callable, Hashable
 from typing import Protocol, runtime_checkable
 
-from enforcer.model.clock import boot_ns
-from enforcer.model.escape import for_terminal
+from enforcer.model.disks.resource import DevNum
 from enforcer.model.intent import Waited
-from enforcer.model.resource import DevNum
+from enforcer.util.clock import boot_ns
+from enforcer.util.escape import for_terminal
 
 log = logging.getLogger(__name__)
 #: Words that follow "waited for", and the subject that stands for their ``{}``.

@@ -22,8 +22,8 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from shlex import quote
 
-from enforcer.model import _pasted
-from enforcer.model.errors import BadConfiguration
+from enforcer.util import pasted
+from enforcer.util.errors import BadConfiguration
 
 MAX_BYTES = 1 << 20  # a policy of a mebibyte was not written by a person
 _SAVE_AS_UTF8 = "Save it as UTF-8 in your editor"
@@ -97,9 +97,9 @@ class Document:
     def problem(self, path: KeyPath, message: str, remedy: str = "") -> None:
         """Note a mistake at the line of ``path``."""
         self.wrong.add(path)
-        if odd := _pasted.first("".join(map(str, path[-1:])) + _text_at(self.data, path)):
-            message += f"; it has {_pasted.named(odd)}"
-            fix = _pasted.remedy(odd)
+        if odd := pasted.first("".join(map(str, path[-1:])) + _text_at(self.data, path)):
+            message += f"; it has {pasted.named(odd)}"
+            fix = pasted.remedy(odd)
             remedy = f"{remedy}; or {fix}" if remedy and odd.isprintable() else fix.capitalize()
         self.problems.append(Problem(self.file, self.line(path), message, remedy))
 
@@ -113,9 +113,9 @@ def pasted_values(document: Document, *, ascii_only: Collection[str], cleaned: C
         if (*path, 0) in document.lines or any(key in cleaned for key in path):  # a list's items come by themselves
             continue
         text = _text_at(document.data, path)
-        if odd := _pasted.first(text) if path[0] in ascii_only else _pasted.stray(text):
-            what = f"a value in [{path[0]}] has {_pasted.named(odd)}"
-            yield Problem(document.file, line, what, f"Unless that is meant, {_pasted.remedy(odd)}")
+        if odd := pasted.first(text) if path[0] in ascii_only else pasted.stray(text):
+            what = f"a value in [{path[0]}] has {pasted.named(odd)}"
+            yield Problem(document.file, line, what, f"Unless that is meant, {pasted.remedy(odd)}")
 
 
 def _text_at(value: object, path: KeyPath) -> str:
@@ -179,9 +179,9 @@ def parse_bytes(content: bytes, file: str) -> Document:
         text = content.decode("utf-8-sig")  # editors of Windows begin a file with a byte-order mark
     except UnicodeDecodeError as error:  # its offsets count from after the mark
         line = error.object.count(b"\n", 0, error.start) + 1
-        odd = _pasted.first(error.object[error.start : error.start + 1].decode("cp1252", "ignore"))
+        odd = pasted.first(error.object[error.start : error.start + 1].decode("cp1252", "ignore"))
         said = (
-            f"is not UTF-8: it seems to have {_pasted.named(odd)} in an encoding of Windows" if odd else "is not UTF-8"
+            f"is not UTF-8: it seems to have {pasted.named(odd)} in an encoding of Windows" if odd else "is not UTF-8"
         )
         document.problems.append(Problem(file, line, said, _SAVE_AS_UTF8))
         return document
@@ -209,7 +209,7 @@ def _with_pasted(problem: Problem, text: str) -> Problem:
     strings = "|".join(each.pattern for each in (_MULTI_BASIC, _MULTI_LITERAL, _BASIC, _LITERAL))
     lines = text.split("\n")[: problem.line]
     end = sum(map(len, lines)) + len(lines)
-    for token in re.finditer(rf"""#[^\n]*|{strings}|({_pasted.ANY}|["'])""", text, re.DOTALL):
+    for token in re.finditer(rf"""#[^\n]*|{strings}|({pasted.ANY}|["'])""", text, re.DOTALL):
         if token.start() >= end:
             break
         if not token[1]:
@@ -217,11 +217,11 @@ def _with_pasted(problem: Problem, text: str) -> Problem:
         line = text.count("\n", 0, token.start()) + 1
         odd, column = token[1], token.start() - text.rfind("\n", 0, token.start())
         if odd.isascii():  # a string is not closed
-            if not (quotes := [*re.finditer(f"[{_pasted.QUOTES}]", lines[line - 1])]):
+            if not (quotes := [*re.finditer(f"[{pasted.QUOTES}]", lines[line - 1])]):
                 break
             odd, column = quotes[-1][0], quotes[-1].end()
-        said = f"is not TOML: column {column} has {_pasted.named(odd)}"
-        return Problem(problem.file, line, said, _pasted.remedy(odd).capitalize())
+        said = f"is not TOML: column {column} has {pasted.named(odd)}"
+        return Problem(problem.file, line, said, pasted.remedy(odd).capitalize())
     return problem
 
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
-from enforcer.model.resource import Device
-from enforcer.policy import spellings
+from enforcer.model.disks.resource import Device
+from enforcer.policy.checks import spellings
 from enforcer.policy.index import CONDITIONS, LISTS, all_but
 from enforcer.policy.mask_table import MaskTable
 from enforcer.policy.match import names_of

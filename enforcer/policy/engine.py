@@ -14,10 +14,10 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from enum import IntEnum
 
-from enforcer.model._fenced_nodes import FencedNodes
-from enforcer.model.disk_content import is_content_name
+from enforcer.model.disks.disk_content import is_content_name
+from enforcer.model.disks.resource import GIVE_A_NAME, Device, UseKind
+from enforcer.model.fenced_nodes import FencedNodes
 from enforcer.model.intent import Intent, Source
-from enforcer.model.resource import GIVE_A_NAME, Device, UseKind
 from enforcer.policy.match import (
     NETWORK_LIKE,
     Answer,

@@ -12,8 +12,8 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import Any
 
-from enforcer.model.resource import UseKind
-from enforcer.policy import spellings
+from enforcer.model.disks.resource import UseKind
+from enforcer.policy.checks import spellings
 from enforcer.policy.mask_table import MaskTable
 from enforcer.policy.masks import has_wildcard
 from enforcer.policy.rule import Rule, RuleVerdict

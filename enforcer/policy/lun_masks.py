@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
-from enforcer.model.resource import Device
-from enforcer.policy import spellings
+from enforcer.model.disks.resource import Device
+from enforcer.policy.checks import spellings
 
 _WORLD_WIDE = ("wwn-", "eui-", "nvme-uuid.")
 

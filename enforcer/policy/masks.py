@@ -13,7 +13,7 @@ from collections.abc import Callable
 from fnmatch import translate
 from functools import lru_cache
 
-from enforcer.policy import spellings
+from enforcer.policy.checks import spellings
 
 COMM_LENGTH = 15  # TASK_COMM_LEN - 1, include/linux/sched.h
 

@@ -13,9 +13,9 @@ from collections.abc import Collection, Iterable, Iterator
 from enum import IntEnum
 from fnmatch import fnmatchcase
 
+from enforcer.model.disks.resource import UNKNOWN_TRANSPORT, Device, UseKind
 from enforcer.model.intent import Caller, Intent
-from enforcer.model.resource import UNKNOWN_TRANSPORT, Device, UseKind
-from enforcer.policy import spellings
+from enforcer.policy.checks import spellings
 from enforcer.policy.rules import Match, Policy, Rule, RuleMode, RuleVerdict, Subject
 
 # Types that lie on no block device but on another machine's storage, which others may use at the same time.

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from enforcer.model.resource import Mode, UseKind
+from enforcer.model.disks.resource import Mode, UseKind
 
 GFS2, OCFS2 = "gfs2", "ocfs2"
 TYPES = frozenset({GFS2, OCFS2})

@@ -20,7 +20,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from enforcer.linux.presence import exists
-from enforcer.model.resource import TRANSPORTS, UseKind
+from enforcer.model.disks.resource import TRANSPORTS, UseKind
 from enforcer.policy import masks, steps
 from enforcer.policy.document import Document, KeyPath, LocatedErrors, Problem, parse_bytes, read_bytes
 from enforcer.policy.fields import Fields, show_duration, suggest

@@ -5,11 +5,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from enforcer.model.disks.resource import Device, DevNum, UseKind
 from enforcer.model.intent import Intent
-from enforcer.model.resource import Device, DevNum, UseKind
+from enforcer.policy.checks.spellings import around
 from enforcer.policy.match import Answer, match_device, match_rule, rules_about, rules_about_device
 from enforcer.policy.rules import Policy, Rule
-from enforcer.policy.spellings import around
 
 NOWHERE = DevNum(0, 0)
 

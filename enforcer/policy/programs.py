@@ -14,7 +14,7 @@ def notes(policy: Policy) -> tuple[Problem, ...]:
     named = [(rule, path) for rule in policy.rules for path in dict.fromkeys(_programs(rule))]
     if not named:
         return ()
-    from enforcer.model.programs import untrusted  # it takes a while to load
+    from enforcer.linux.processes.trusted_programs import untrusted  # it takes a while to load
 
     remedy = "Install it on each node, writable for root alone"
     return tuple(

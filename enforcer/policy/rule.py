@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from fnmatch import fnmatchcase
 
-from enforcer.model.resource import UseKind
+from enforcer.model.disks.resource import UseKind
 from enforcer.policy.steps import Step
 from enforcer.policy.words import Word
 

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field, fields, replace
 from enum import StrEnum
 
-from enforcer.policy import spellings
+from enforcer.policy.checks import spellings
 from enforcer.policy.index import RuleIndex
 from enforcer.policy.rule import (
     ANYBODY,

@@ -5,10 +5,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from enforcer.model.disks.resource import UseKind
 from enforcer.model.intent import Intent
-from enforcer.model.resource import UseKind
+from enforcer.policy.checks.loops import decide_loop
 from enforcer.policy.engine import NO_FACTS, Decision, Facts, Guarding, decide, guards, under_guard
-from enforcer.policy.loops import decide_loop
 from enforcer.policy.match import Answer, conditions
 from enforcer.policy.rules import Policy, Rule
 

@@ -23,16 +23,17 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from enforcer.linux.late_writes import LateWrites
+from enforcer.linux.files import fs_shutdown
+from enforcer.linux.files.late_writes import LateWrites
 from enforcer.linux.presence import exists
-from enforcer.lost import files, filesystems, groups, removals
-from enforcer.lost.files import BEAT_NS, Beat, Deadline, Promise
-from enforcer.lost.named import NAMED, read_named
-from enforcer.lost.removals import Kind, Removal
-from enforcer.model.clock import boot_ns
-from enforcer.model.escape import for_terminal
+from enforcer.node import files, groups, removals
+from enforcer.node.files import BEAT_NS, Beat, Deadline, Promise
+from enforcer.node.named import NAMED, read_named
+from enforcer.node.removals import Kind, Removal
 from enforcer.revoker.controls import Controls
 from enforcer.revoker.ways import Way, way_of
+from enforcer.util.clock import boot_ns
+from enforcer.util.escape import for_terminal
 
 log = logging.getLogger("enforcer-revoker")
 WORKERS = 8
@@ -305,8 +306,8 @@ class Revoker:
         ended: queue.SimpleQueue[threading.Event] = queue.SimpleQueue()
 
         def each() -> None:
-            for dev, path in filesystems.reachable(devs, self._root):
-                ended.put(self._shutdowns.start(partial(filesystems.shut_down, dev, path)))
+            for dev, path in fs_shutdown.reachable(devs, self._root):
+                ended.put(self._shutdowns.start(partial(fs_shutdown.shut_down, dev, path)))
 
         looked = self._shutdowns.start(each)
         self._await(looked, end_ns)

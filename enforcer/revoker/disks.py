@@ -18,7 +18,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-from enforcer.lost.removals import Kind
+from enforcer.node.removals import Kind
 from enforcer.revoker.controls import GONE, Controls, text_of
 
 T = TypeVar("T")

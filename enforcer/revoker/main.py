@@ -8,16 +8,16 @@ needs for the worst case, /proc/sysrq-trigger, is opened at the start; without i
 
 from __future__ import annotations
 
-from enforcer.model.interrupt import quiet_interrupt
+from enforcer.util.interrupt import quiet_interrupt
 
 with quiet_interrupt():
     import os
     import sys
 
-    from enforcer.linux import hangup
-    from enforcer.lost import single_instance
-    from enforcer.model.errors import BadConfiguration
-    from enforcer.model.options import Parser, path
+    from enforcer.linux.processes import hangup
+    from enforcer.node import single_instance
+    from enforcer.util.argparser import Parser, path
+    from enforcer.util.errors import BadConfiguration
 
 TYPE_CHECKING = False  # typing itself would take a third of an interpreter's start
 if TYPE_CHECKING:

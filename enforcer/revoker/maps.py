@@ -11,7 +11,7 @@ from __future__ import annotations
 import errno
 import struct
 
-from enforcer.lost.removals import Kind
+from enforcer.node.removals import Kind
 from enforcer.revoker.controls import Controls, text_of
 
 #: In ``event_nr`` of a table load, which the kernel ignores. The gate passes an error table with it unasked

@@ -14,8 +14,8 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from enforcer.lost import nvme
-from enforcer.lost.removals import Kind
+from enforcer.linux import nvme_sysfs
+from enforcer.node.removals import Kind
 from enforcer.revoker.controls import GONE, Controls, text_of
 
 
@@ -35,7 +35,7 @@ class Namespace:
                 raise OSError(errno.EOPNOTSUPP, f"{controller.name} cannot be deleted")
 
     def addresses(self) -> list[str]:
-        return [nvme.connect_options(controller) for controller in self._controllers()]
+        return [nvme_sysfs.connect_options(controller) for controller in self._controllers()]
 
     def sever(self) -> bool:
         for controller in () if self._going else self._controllers():  # a search would take the CPU from the deletions
@@ -58,7 +58,7 @@ class Namespace:
     def _controllers(self) -> list[Path]:
         with contextlib.suppress(FileNotFoundError):
             if self._there():
-                return nvme.controllers(self._controls.root, self.name)
+                return nvme_sysfs.controllers(self._controls.root, self.name)
         return []
 
     def _delete(self, which: tuple[Path, int]) -> None:
@@ -66,7 +66,7 @@ class Namespace:
             self._controls.store(self._block / "delayed_removal_secs", "0\n")
         try:
             if not _has_gone(*which):
-                self._controls.store(which[0] / nvme.DELETE, "1\n")
+                self._controls.store(which[0] / nvme_sysfs.DELETE, "1\n")
         except OSError as error:
             if error.errno not in GONE:  # EBUSY while it connects for the first time
                 self._going.discard(which)  # so it is tried again

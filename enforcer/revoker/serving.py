@@ -11,8 +11,8 @@ import threading
 import time
 from pathlib import Path
 
-from enforcer.linux import priority
-from enforcer.lost.memory import STACK_BYTES, lock_memory
+from enforcer.linux.processes import priority
+from enforcer.linux.processes.mlock import STACK_BYTES, lock_memory
 from enforcer.revoker.cut import Revoker
 
 NAME = "enforcer-revoker"

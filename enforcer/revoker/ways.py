@@ -6,8 +6,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from enforcer.lost import nvme
-from enforcer.lost.removals import Kind
+from enforcer.linux import nvme_sysfs
+from enforcer.node.removals import Kind
 from enforcer.revoker.controls import Controls
 from enforcer.revoker.disks import Disk
 from enforcer.revoker.maps import MultipathMap
@@ -40,6 +40,6 @@ def way_of(name: str, controls: Controls, start: Callable[[Callable[[], object]]
     """Make the way with this kernel name. ``start`` runs a job in a thread. Raises OSError if it cannot be cut."""
     if name.startswith("dm-"):
         return MultipathMap(name, controls)
-    if nvme.is_namespace(name):
+    if nvme_sysfs.is_namespace(name):
         return Namespace(name, controls, start)
     return Disk(name, controls.root, controls)

@@ -14,11 +14,12 @@ import os
 from pathlib import Path
 from typing import Any
 
-from enforcer.linux import atomic_file
+from enforcer.linux.files import atomic_file
 from enforcer.model.places import SETTINGS_FILE
 from enforcer.policy.document import Document, LocatedErrors, Problem, parse_bytes, read_bytes
 from enforcer.policy.fields import Fields
-from enforcer.settings import _terms, membership, unused
+from enforcer.settings import membership, unused
+from enforcer.settings import terms as settings_terms
 from enforcer.settings.checks import LEAST_WATCHDOG_S, check
 from enforcer.settings.disks import Disks, GivenName, Known, Mark, read_disks
 from enforcer.settings.fencing import FenceAgent, Fencing, node_tables, read_nodes
@@ -91,12 +92,14 @@ def load(
     session. For the same reason [findings] is not read, and [disks] counts as empty then if it has a mistake.
 
     If the file names another cluster than this node remembers, the remembered one counts (``membership.py``).
-    The name and the times for self-fencing are those of this boot (``_terms.py``).
+    The name and the times for self-fencing are those of this boot (``terms.py``).
     ``as_written`` is for commands that check or change the file.
     """
     file = DEFAULT_PATH if path is None else str(path)
     if path is None and not os.path.lexists(file):
-        return _complete(Settings()) if as_written else _terms.in_force(_complete(membership.in_force(Settings())))
+        return (
+            _complete(Settings()) if as_written else settings_terms.in_force(_complete(membership.in_force(Settings())))
+        )
     problems: list[Problem] = []
     content = read_bytes(file, problems, euid=euid)
     if content is None:
@@ -154,7 +157,7 @@ def _of_content(content: bytes, file: str, *, private: bool, fencing: bool, as_w
     written, document = _read(content, file, private=private, fencing=fencing)
     # Before the check: a file that has lost its [store] would be refused for its cut, and the keeper would not start.
     wanted = _checked(written if as_written or document.problems else membership.in_force(written), document)
-    return wanted if as_written else _terms.in_force(wanted)
+    return wanted if as_written else settings_terms.in_force(wanted)
 
 
 def paths_for_repair(path: str | Path | None = None) -> Paths:
@@ -176,7 +179,7 @@ def for_repair(path: str | Path | None = None, *, only_if_pinned: bool = False) 
     except SettingsErrors:
         if path is not None or (only_if_pinned and not Path(Paths().bpffs).exists()):
             raise
-        terms = _terms.read(Path(Paths().run_dir))
+        terms = settings_terms.read(Path(Paths().run_dir))
         return Settings(paths=Paths(), node=terms.node if terms else Node())
 
 

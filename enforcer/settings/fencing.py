@@ -13,9 +13,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePosixPath
 
-from enforcer.model.left_out import only_program
 from enforcer.policy.document import Document
 from enforcer.policy.fields import Fields
+from enforcer.util.redact import only_program
 
 AGENTS = "/usr/sbin"  # where the package has them
 LEAST_S, MOST_S = 1.0, 600.0

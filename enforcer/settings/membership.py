@@ -6,7 +6,7 @@ Nodes of two clusters do not see each other's leases. So settings that name anot
 and the cut belong to the old store, so all three stay together.
 
 The memory has a copy in the run directory, which is read first. It covers a full or damaged state directory until the
-next boot. ``cluster/etcd/same_cluster.py`` adds the check that the endpoints still lead to the same etcd.
+next boot. ``stores/etcd/same_cluster.py`` adds the check that the endpoints still lead to the same etcd.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ import os
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from enforcer.linux import atomic_file
+from enforcer.linux.files import atomic_file
 from enforcer.linux.hardware import hardware_identity
-from enforcer.lost.options import Pauses
 from enforcer.policy.document import Problem, parse_bytes
 from enforcer.policy.fields import Fields
-from enforcer.settings import _terms
+from enforcer.settings import terms as settings_terms
+from enforcer.settings.lost import Pauses
 from enforcer.settings.readers import READERS, is_name
 from enforcer.settings.sections import CONFIRM, SECTIONS, SETTINGS, Change, Identity, Paths, Settings, Store, StoreKind
 
@@ -111,7 +111,7 @@ def _stay(written: Settings) -> Settings:
             return replace(written, change=replace(change, obstacle=why))
         store = replace(store, command=written.store.command, socket=written.store.socket)
     # A lease of this boot proves that this machine was there, whatever it is called by now.
-    if doubt := "" if terms and _terms.are_for(terms, store) else _doubt(memory, written):
+    if doubt := "" if terms and settings_terms.are_for(terms, store) else _doubt(memory, written):
         change = replace(change, obstacle=f"it remembers {change.remembered}, but {doubt}")
     lost = known.lost
     if written.lost.hypervisor_pauses is Pauses.YES:  # that is a fact of the machine, in whatever cluster
@@ -121,8 +121,8 @@ def _stay(written: Settings) -> Settings:
 
 def _binding_terms(paths: Paths) -> Settings | None:
     run_dir = Path(paths.run_dir)
-    terms = _terms.read(run_dir)
-    return terms if terms and _terms.may_hold_leases(run_dir, terms.store) else None
+    terms = settings_terms.read(run_dir)
+    return terms if terms and settings_terms.may_hold_leases(run_dir, terms.store) else None
 
 
 def _doubt(memory: _Memory, written: Settings) -> str:
@@ -168,9 +168,9 @@ def confirm(written: Settings) -> None:
     _write(Path(written.paths.state_dir), _Memory(written, _this_machine()))
     run_dir = Path(written.paths.run_dir)
     (run_dir / FILE).unlink(missing_ok=True)
-    if terms := _terms.read(run_dir):
+    if terms := settings_terms.read(run_dir):
         with contextlib.suppress(OSError):
-            _terms.free_marker(run_dir, terms.store).touch()  # the caller has seen that no lease is left
+            settings_terms.free_marker(run_dir, terms.store).touch()  # the caller has seen that no lease is left
 
 
 def _leaves(before: Store, now: Store) -> bool:

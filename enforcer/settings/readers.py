@@ -7,9 +7,9 @@ import os
 import re
 from collections.abc import Callable, Iterable
 
-from enforcer.lost._eviction import Eviction
-from enforcer.lost.options import Pauses
 from enforcer.policy.fields import Fields
+from enforcer.settings.eviction import Eviction
+from enforcer.settings.lost import Pauses
 from enforcer.settings.sections import OnConflict, Setting, StoreKind, ViewKind
 
 _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,252}[A-Za-z0-9])?")  # it becomes part of a key in the store

@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TypeVar
 
-from enforcer.lost.options import Lost
 from enforcer.model.deadlines import Deadlines
 from enforcer.policy.document import Problem
 from enforcer.policy.fields import show_duration
 from enforcer.settings.disks import Disks
 from enforcer.settings.fencing import Fencing
+from enforcer.settings.lost import Lost
 
 T = TypeVar("T")
 CONFIRM = "enforcer store confirm"

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from enforcer.lost.options import Pauses
 from enforcer.policy.document import Document, Problem, pasted_values
+from enforcer.settings.lost import Pauses
 from enforcer.settings.sections import SETTINGS, Settings, StoreKind, ViewKind
 
 _OF_SERVERS = ("endpoints", "ca", "cert", "key", "server_name", "ttl", "renew")  # Kubernetes has these too

@@ -16,10 +16,10 @@ import os
 import struct
 from typing import NamedTuple
 
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.marks.marks import behind
 from enforcer.storage.paths import readable
-from enforcer.storage.vetoes.marks import behind
 
 #: include/uapi/linux/fs.h
 BLKRRPART = 0x125F

@@ -26,19 +26,19 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
+from enforcer.linux.files.file_stat import cached_stat
 from enforcer.linux.ioctl import ioctl_once
-from enforcer.linux.run import run
-from enforcer.model.files import cached_stat
+from enforcer.linux.processes.run import run
+from enforcer.model.disks.resource import DevNum
+from enforcer.model.disks.side_by_side import all_answers
 from enforcer.model.request_clock import during, wait_s
-from enforcer.model.resource import DevNum
-from enforcer.model.side_by_side import all_answers
 from enforcer.storage import gate_questions, sources
-from enforcer.storage.exports import ExportedDevices
-from enforcer.storage.looks import Looks
 from enforcer.storage.nodes import devname, number_of
 from enforcer.storage.pools.zfs import ImportedPools
 from enforcer.storage.sysfs import Unreadable, link_of
-from enforcer.storage.usage import Stats, Usage, scan
+from enforcer.storage.usage.exports import ExportedDevices
+from enforcer.storage.usage.process_scans import Looks
+from enforcer.storage.usage.scan import Stats, Usage, scan
 
 T = TypeVar("T")
 

@@ -18,10 +18,10 @@ from functools import lru_cache
 from pathlib import Path
 from urllib.parse import unquote_to_bytes
 
-from enforcer.model.errors import EnforcerError
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
 from enforcer.storage.sysfs import escape
+from enforcer.util.errors import EnforcerError
 
 #: The ioctl: _IOWR(0xfd, 9, struct dm_ioctl). Only the low 16 bits are looked at by the kernel.
 DM_TABLE_LOAD = 0xC138FD09

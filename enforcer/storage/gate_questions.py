@@ -15,7 +15,7 @@ import os
 from enum import Enum, auto
 from pathlib import Path
 
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage.sysfs import link_of
 
 log = logging.getLogger(__name__)

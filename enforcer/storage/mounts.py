@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from enforcer.linux import mountinfo
+from enforcer.linux.files.file_stat import cached_stat
 from enforcer.linux.mountinfo import unescape
-from enforcer.model.escape import from_bytes
-from enforcer.model.files import cached_stat
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage.nodes import below_root, number_of
 from enforcer.storage.sysfs import Unreadable, children, escape, read_dev
+from enforcer.util.escape import from_bytes
 
 #: Options whose value is another block device of the filesystem (ext4, xfs, btrfs, f2fs, jfs, erofs).
 _DEVICE_OPTIONS = frozenset({b"logdev", b"rtdev", b"journal_path", b"device"})

@@ -7,7 +7,7 @@ import os
 import stat
 from pathlib import Path
 
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage.sysfs import link_of, read_uevent
 
 

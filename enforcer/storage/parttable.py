@@ -11,9 +11,10 @@ from __future__ import annotations
 
 import shlex
 
-from enforcer.model.resource import Device, DevNum
-from enforcer.storage import dmtable, names, sysfs
+from enforcer.model.disks.resource import Device, DevNum
+from enforcer.storage import dmtable, sysfs
 from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.identity import names
 from enforcer.storage.paths import readable
 
 TIME_OUT_S = 30.0  # the longest deadline: it only ends a partx for which nobody waits any more

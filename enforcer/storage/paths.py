@@ -18,9 +18,10 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from enforcer.model.resource import DevNum
-from enforcer.storage import dmtable, names, stack, sysfs
+from enforcer.model.disks.resource import DevNum
+from enforcer.storage import dmtable, sysfs
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
+from enforcer.storage.identity import names, stack
 
 # Values of device/state: sdev_states in drivers/scsi/scsi_sysfs.c, nvme_sysfs_show_state in drivers/nvme/host/sysfs.c.
 _HOLDS = frozenset({"blocked", "created-blocked", "new", "resetting", "connecting"})

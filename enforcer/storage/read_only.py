@@ -11,8 +11,8 @@ import struct
 from contextlib import suppress
 from pathlib import Path
 
-from enforcer.linux.small_file import content
-from enforcer.model.resource import DevNum
+from enforcer.linux.files.small_file import content
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
 
 #: ext4_load_journal, ext4_orphan_cleanup and ext4_handle_error ask bdev_read_only(). XFS asks xfs_readonly_buftarg(),

@@ -20,8 +20,8 @@ import os
 import stat
 from pathlib import Path
 
-from enforcer.model.files import cached_stat
-from enforcer.model.resource import DevNum
+from enforcer.linux.files.file_stat import cached_stat
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage import mounts
 from enforcer.storage.nodes import number_of
 

@@ -7,11 +7,11 @@ import re
 import shlex
 from collections.abc import Sequence
 
-from enforcer.model.resource import Device, DevNum
-from enforcer.model.volumes import volume_name
-from enforcer.storage import names
-from enforcer.storage._running_stacks import map_name
+from enforcer.model.disks.resource import Device, DevNum
+from enforcer.model.disks.volumes import volume_name
+from enforcer.storage.identity import names
 from enforcer.storage.lvm.tables import is_internal
+from enforcer.storage.usage.running_stacks import map_name
 
 Command = tuple[str, ...]
 DEACTIVATE = ("lvchange", "-y", "-an")

@@ -19,8 +19,8 @@ from collections.abc import Mapping
 from functools import lru_cache
 from pathlib import Path
 
-from enforcer.model.errors import EnforcerError
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
+from enforcer.util.errors import EnforcerError
 
 #: Largest attribute that is read, in bytes. Text attributes end at one page, binary ones (VPD) at 64 KiB.
 LIMIT = 1 << 16

@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from types import TracebackType
 
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage.sysfs import escape
 
 _NETLINK_KOBJECT_UEVENT = 15  # include/uapi/linux/netlink.h

@@ -14,16 +14,16 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from enforcer.linux.run import TimeoutExpired, run_unkilled
-from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import from_bytes
-from enforcer.model.programs import PREPARING
+from enforcer.linux.processes.run import TimeoutExpired, run_unkilled
+from enforcer.linux.processes.trusted_programs import PREPARING
 from enforcer.storage import mounts
 from enforcer.storage.mounts import Mount
 from enforcer.umount.kept import Kept
 from enforcer.umount.plan import Command, Plan, Step, Until, shown
-from enforcer.uses import managers
-from enforcer.uses.lookup import look_up
+from enforcer.umount.users import managers
+from enforcer.umount.users.lookup import look_up
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import from_bytes
 
 _PLACES = "/usr/sbin:/usr/bin:/sbin:/bin"
 _POLL_S = 0.3

@@ -14,15 +14,15 @@ from argparse import ArgumentParser
 from collections.abc import Sequence
 from pathlib import Path
 
-from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import to_json
 from enforcer.storage.mounts import Mount
 from enforcer.umount import planner
 from enforcer.umount.carry_out import Run, leave_directory, mounted
 from enforcer.umount.planner import Scene, Wish
-from enforcer.uses.answer import pids_of
-from enforcer.uses.namespaces import read_all
-from enforcer.uses.subject import Mounts
+from enforcer.umount.users.answer import pids_of
+from enforcer.umount.users.namespaces import read_all
+from enforcer.umount.users.subject import Mounts
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import to_json
 
 _UMOUNT_S = 3.0  # within which the kernel has unmounted it, or has not
 _STEP_S = 300.0  # a stop may outlast the caller; it is waited for, so that all can be started again

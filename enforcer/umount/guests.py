@@ -14,13 +14,13 @@ import re
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import for_terminal
 from enforcer.umount.plan import Command, Step, Until
-from enforcer.uses import managers, owners
-from enforcer.uses.lookup import read
-from enforcer.uses.managers import Ask
-from enforcer.uses.owners import Kind, Owner
+from enforcer.umount.users import managers, owners
+from enforcer.umount.users.lookup import read
+from enforcer.umount.users.managers import Ask
+from enforcer.umount.users.owners import Kind, Owner
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import for_terminal
 
 _VIRSH = ("virsh", "--connect=qemu:///system")
 _UUID = re.compile(rb"\0-uuid\0([0-9a-f-]{36})\0")

@@ -6,9 +6,9 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from enforcer.linux import process
-from enforcer.uses.lookup import read
-from enforcer.uses.owners import Owner, owner
+from enforcer.linux.processes import process
+from enforcer.umount.users.lookup import read
+from enforcer.umount.users.owners import Owner, owner
 
 _CLUSTER = (
     "booth.*|corosync.*|dlm|drbd.*|etcd|glusterd|lvmlockd|lvmlocks|o2cb|pacemaker.*|pcsd.*|sanlock|sbd.*|wdmd|"

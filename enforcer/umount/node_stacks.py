@@ -12,24 +12,25 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import for_terminal, from_bytes
-from enforcer.model.resource import Device, DevNum, ResourceId, Resources
-from enforcer.model.volumes import volume_name
-from enforcer.storage import dmtable, mounts, names, stack_commands, sysfs
-from enforcer.storage._running_stacks import driver_of, file_of, map_name
+from enforcer.model.disks.resource import Device, DevNum, ResourceId, Resources
+from enforcer.model.disks.volumes import volume_name
+from enforcer.storage import dmtable, mounts, stack_commands, sysfs
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.storage.identity import Identities
+from enforcer.storage.identity import names
+from enforcer.storage.identity.resolve import Identities
 from enforcer.storage.mounts import Mount
 from enforcer.storage.stack_commands import Command
+from enforcer.storage.usage.running_stacks import driver_of, file_of, map_name
 from enforcer.umount.planner import Scene, described
 from enforcer.umount.release import ZfsPool, name_of
 from enforcer.umount.units import mount_unit
-from enforcer.uses import answer, managers, stack
-from enforcer.uses.subject import devices_of
+from enforcer.umount.users import answer, managers, stack
+from enforcer.umount.users.subject import devices_of
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import for_terminal, from_bytes
 
 if TYPE_CHECKING:
-    from enforcer.cluster.manager.pacemaker_configuration import Managed
+    from enforcer.cluster.pacemaker.pacemaker_configuration import Managed
 
 _WITHIN_S = 30.0  # for a question to systemd or Pacemaker
 _PROBE_S = 0.2  # udev and the daemon open a device for a moment

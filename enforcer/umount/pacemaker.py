@@ -14,13 +14,13 @@ from pathlib import Path
 from xml.etree.ElementTree import Element
 from xml.sax.saxutils import quoteattr
 
-from enforcer.cluster.manager.pacemaker_xml import Unreadable, child, parse, word
-from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import for_terminal
+from enforcer.cluster.pacemaker.pacemaker_xml import Unreadable, child, parse, word
 from enforcer.umount.guests import Guest
 from enforcer.umount.plan import Command, Resource, Step, Stop
-from enforcer.uses import managers
-from enforcer.uses.owners import Kind
+from enforcer.umount.users import managers
+from enforcer.umount.users.owners import Kind
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import for_terminal
 
 _WITHIN_S = 30.0  # for each question; a plan may take longer than a mere look
 

@@ -8,13 +8,13 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 
-from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import from_bytes
+from enforcer.model.disks.resource import DevNum
 from enforcer.model.places import AUDIT_LOG, CONTROL_SOCKET, SYSTEM_PATHS
-from enforcer.model.resource import DevNum
 from enforcer.storage.mounts import Mount
-from enforcer.uses.lookup import real_path
-from enforcer.uses.subject import Mounts, Subject, devices_of
+from enforcer.umount.users.lookup import real_path
+from enforcer.umount.users.subject import Mounts, Subject, devices_of
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import from_bytes
 
 _KERNEL = ("/dev", "/proc", "/run", "/sys", "/tmp")
 _OURS = ("/etc/enforcer", "/var/lib/enforcer", str(Path(AUDIT_LOG).parent), str(Path(CONTROL_SOCKET).parent))

@@ -6,9 +6,9 @@ from __future__ import annotations
 import hashlib
 from dataclasses import dataclass
 
-from enforcer.model.escape import for_terminal, to_json
-from enforcer.model.resource import ResourceId
+from enforcer.model.disks.resource import ResourceId
 from enforcer.storage.stack_commands import typed
+from enforcer.util.escape import for_terminal, to_json
 
 _SHOWN = 8192  # characters of a command
 _DIGITS = 16

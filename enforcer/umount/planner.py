@@ -11,20 +11,20 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import for_terminal, from_bytes
 from enforcer.storage.mounts import Mount
 from enforcer.umount import guests, never, places, unit_facts
 from enforcer.umount.guests import Guest
 from enforcer.umount.plan import Plan, Resource, Step, Stop, shown
 from enforcer.umount.units import USES, Stops, Unit, mount_unit
-from enforcer.uses import answer as answers
-from enforcer.uses import kernel_uses, managers
-from enforcer.uses.answer import Answer, OwnerUse
-from enforcer.uses.lookup import read, real_path
-from enforcer.uses.owners import Kind, Owner, owner
-from enforcer.uses.processes import Scan, Wanted
-from enforcer.uses.subject import Mounts, Subject, devices_of, spread
+from enforcer.umount.users import answer as answers
+from enforcer.umount.users import kernel_uses, managers
+from enforcer.umount.users.answer import Answer, OwnerUse
+from enforcer.umount.users.lookup import read, real_path
+from enforcer.umount.users.owners import Kind, Owner, owner
+from enforcer.umount.users.processes import Scan, Wanted
+from enforcer.umount.users.subject import Mounts, Subject, devices_of, spread
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import for_terminal, from_bytes
 
 if TYPE_CHECKING:
     from enforcer.umount.pacemaker import Pacemaker

@@ -13,12 +13,12 @@ from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 from urllib.parse import unquote
 
-from enforcer.model.resource import Device, DevNum, ResourceId, Resources
-from enforcer.model.volumes import is_volume, volume_name
+from enforcer.model.disks.resource import Device, DevNum, ResourceId, Resources
+from enforcer.model.disks.volumes import is_volume, volume_name
 from enforcer.storage import stack_commands
-from enforcer.storage._running_stacks import file_of, map_name
 from enforcer.storage.lvm.tables import is_internal
 from enforcer.storage.stack_commands import DEACTIVATE, Command, activated_as
+from enforcer.storage.usage.running_stacks import file_of, map_name
 from enforcer.umount.plan import Release, Step
 
 

@@ -11,11 +11,11 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from enforcer.model.errors import EnforcerError
-from enforcer.model.resource import ResourceId, Resources
+from enforcer.model.disks.resource import ResourceId, Resources
 from enforcer.umount.carry_out import Failed
 from enforcer.umount.node_stacks import Told
 from enforcer.umount.plan import Command, Release, Step, shown
+from enforcer.util.errors import EnforcerError
 
 _POLL_S = 0.3
 _GRACE_S = 3.0  # for a use that is just ending

@@ -9,23 +9,23 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import for_terminal
-from enforcer.model.resource import Device, DevNum
-from enforcer.storage._running_stacks import file_of
+from enforcer.model.disks.resource import Device, DevNum
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.mounts import Mount
+from enforcer.storage.usage.running_stacks import file_of
 from enforcer.umount import places, release
 from enforcer.umount.carry_out import run_command
 from enforcer.umount.node_stacks import NodeStacks, Told, zfs_pool_of
 from enforcer.umount.plan import Release, shown
 from enforcer.umount.planner import Scene
 from enforcer.umount.releasing import Released, Releasing
-from enforcer.uses import managers
-from enforcer.uses.subject import Subject, devices_of
+from enforcer.umount.users import managers
+from enforcer.umount.users.subject import Subject, devices_of
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import for_terminal
 
 if TYPE_CHECKING:
-    from enforcer._next_boot.tables import Line
+    from enforcer.boot.fstab.tables import Line
 
 _PACEMAKER_S = 30.0
 _RELEASE = ("enforcer", "umount", "--release")

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from enforcer.linux.systemd import PULLS_IN, Systemd
-from enforcer.uses import managers
+from enforcer.umount.users import managers
 
 STOP_WITH_IT = ("RequiredBy", "RequisiteOf", "BoundBy", "ConsistsOf", "PropagatesStopTo")
 NEED_IT = ("RequiredBy", "RequisiteOf", "BoundBy", "WantedBy", "UpheldBy")

@@ -13,10 +13,10 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from enforcer.linux.systemd import IDLE, PULLS_IN
-from enforcer.model.escape import for_terminal
 from enforcer.umount import unit_facts
 from enforcer.umount.plan import Step
 from enforcer.umount.unit_facts import NAME, NEED_IT, STOP_WITH_IT
+from enforcer.util.escape import for_terminal
 
 _CAN_START_AGAIN = (".service", ".socket", ".timer", ".path")
 _AFTER_UMOUNT = ("BoundBy", "PropagatesStopTo")  # UNIT_ATOM_RETROACTIVE_STOP_ON_STOP: umount(8) makes no stop job

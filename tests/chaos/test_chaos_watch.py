@@ -14,7 +14,7 @@ import pytest
 
 from tools.chaos.watch import BEAT, Watch
 from tools.lab import pace
-from tools.lab.etcd import EtcdError, EtcdServer
+from tools.lab.servers.etcd import EtcdError, EtcdServer
 
 
 @pytest.fixture

@@ -17,12 +17,12 @@ from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 
-from enforcer.cluster.manager.pacemaker import PacemakerView
+from enforcer.cluster.pacemaker.pacemaker import PacemakerView
 from enforcer.cluster.view import Fencing, Site, Stance, Use
-from enforcer.model.errors import StoreUnavailable
-from enforcer.model.resource import DevNum, ResourceId, UseKind
+from enforcer.daemon.devices.volume_groups import group_of
+from enforcer.model.disks.resource import DevNum, ResourceId, UseKind
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.workflow.disks.volume_groups import group_of
+from enforcer.util.errors import StoreUnavailable
 
 WAIT_S = 20.0  # so long the gate lets a caller wait
 

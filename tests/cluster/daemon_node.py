@@ -30,7 +30,7 @@ def lun_name(index: int) -> str:
 
 
 def number(device: str):
-    from enforcer.model.resource import DevNum
+    from enforcer.model.disks.resource import DevNum
 
     found = Path(device).stat().st_rdev
     return DevNum(os.major(found), os.minor(found))
@@ -81,7 +81,7 @@ class Kernel:
 
     async def answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         from enforcer.kernel import abi
-        from enforcer.model.clock import boot_ns
+        from enforcer.util.clock import boot_ns
         from tools.rig.gate import c_text
 
         pid = struct.unpack(
@@ -112,9 +112,9 @@ async def daemon(devices: list[str]) -> None:
 
     from enforcer import settings
     from enforcer.daemon.assembly import put_together
-    from enforcer.daemon.core import Start
-    from enforcer.daemon.tasks import Tasks
-    from enforcer.workflow.disks.shutdowns import shut_down_mounts
+    from enforcer.daemon.base.tasks import Tasks
+    from enforcer.daemon.devices.shutdowns import shut_down_mounts
+    from enforcer.daemon.wiring.core import Start
     from tools.rig.disks import Disks
     from tools.rig.uevents import Uevents
 
@@ -144,13 +144,13 @@ async def daemon(devices: list[str]) -> None:
 
 def command(words: list[str]) -> int:
     from enforcer import settings
-    from enforcer._planning import this_node
-    from enforcer.cli import _places
     from enforcer.cli.main import main
+    from enforcer.cli.planning import this_node
+    from enforcer.frontend import paths
     from enforcer.storage import disk_access
     from tools.rig.disks import Disks
 
-    settings.DEFAULT_PATH = _places.SETTINGS_FILE = SETTINGS
+    settings.DEFAULT_PATH = paths.SETTINGS_FILE = SETTINGS
     this_node.look.__defaults__ = (MACHINE, *this_node.look.__defaults__[1:])
     disk_access.DiskAccess = lambda *_, **__: Disks(MACHINE)
     return main(words)

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from daemon_node import SETTINGS
-from lab_node import HERE, PATIENCE_S, ROOT, Node, wait_for
 from lab_pacemaker import Lab
+from lab_pacemaker_node import HERE, PATIENCE_S, ROOT, Node, wait_for
 
 POLICY = "/run/policy.d/10-site.toml"
 _SETTINGS = """[cluster]

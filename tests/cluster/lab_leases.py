@@ -8,11 +8,11 @@ import sys
 import time
 from types import TracebackType
 
-from lab_node import run
 from lab_pacemaker import Lab, Node, Watch, wait_for
+from lab_pacemaker_node import run
 from lease_node import TTL_S
 
-from enforcer.workflow.leasing.manager_fencings import EVERY_S, SETTLE_S
+from enforcer.daemon.fencing.manager_fencings import EVERY_S, SETTLE_S
 
 ADDRESS = "10.77.0.100"
 URL = f"http://{ADDRESS}:2379"

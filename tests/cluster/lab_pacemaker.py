@@ -20,8 +20,8 @@ import xml.etree.ElementTree as ElementTree
 from collections.abc import Iterator
 from pathlib import Path
 
-from lab_node import HERE, PYTHON, ROOT, LabError, Node, Space, Watch, run, wait_for
 from lab_pacemaker_files import LEVEL, POWER_AGENT, STORAGE, STORAGE_AGENT, Files
+from lab_pacemaker_node import HERE, PYTHON, ROOT, LabError, Node, Space, Watch, run, wait_for
 
 __all__ = ["Lab", "LabError", "Node", "Watch", "loop_device", "wait_for"]
 POWER = "power.sock"

@@ -21,7 +21,7 @@ from typing import ClassVar, Protocol
 from lab_pacemaker import Lab, Watch, wait_for
 
 from enforcer.cluster.view import NoCluster, Use
-from enforcer.model.resource import ResourceId
+from enforcer.model.disks.resource import ResourceId
 
 NOT_MANAGED = "/dev/not-managed"
 Answer = Mapping[str, object]  # an Opinion, and quorum, health, took (seconds)

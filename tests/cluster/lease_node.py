@@ -15,14 +15,14 @@ import sys
 import uuid
 from pathlib import Path
 
-from enforcer.cluster.etcd.client import EtcdClient
-from enforcer.cluster.etcd.session import EtcdSession
-from enforcer.cluster.etcd.store import EtcdStore
-from enforcer.cluster.manager.pacemaker import PacemakerView
-from enforcer.model.errors import EnforcerError, StoreUnavailable
+from enforcer.cluster.pacemaker.pacemaker import PacemakerView
+from enforcer.daemon.fencing.manager_fencings import ManagerFencings
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, Holder
-from enforcer.model.resource import ResourceId
-from enforcer.workflow.leasing.manager_fencings import ManagerFencings
+from enforcer.stores.etcd.connection.client import EtcdClient
+from enforcer.stores.etcd.session import EtcdSession
+from enforcer.stores.etcd.store import EtcdStore
+from enforcer.util.errors import EnforcerError, StoreUnavailable
 
 TTL_S = 10
 CLUSTER = "lab"

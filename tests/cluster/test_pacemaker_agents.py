@@ -14,8 +14,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lab_node import run
 from lab_pacemaker import Lab, Node, loop_device, wait_for
+from lab_pacemaker_node import run
 
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(900)]
 NOT_MANAGED = "/dev/not-managed"

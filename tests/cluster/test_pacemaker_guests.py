@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from enforcer.model.errors import EnforcerError
 from enforcer.storage.mounts import parse
 from enforcer.umount import pacemaker, planner
 from enforcer.umount.guests import Guest
 from enforcer.umount.pacemaker import Pacemaker
 from enforcer.umount.plan import Command, Step
-from enforcer.uses import managers
-from enforcer.uses.owners import Kind
-from enforcer.uses.subject import Mounts
+from enforcer.umount.users import managers
+from enforcer.umount.users.owners import Kind
+from enforcer.umount.users.subject import Mounts
+from enforcer.util.errors import EnforcerError
 
 CIB = """<cib validate-with="pacemaker-3.7" epoch="1" num_updates="0" admin_epoch="0" have-quorum="1"><configuration>
 <crm_config><cluster_property_set id="o"><nvpair id="s" name="stonith-enabled" value="false"/></cluster_property_set>

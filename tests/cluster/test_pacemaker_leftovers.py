@@ -14,8 +14,8 @@ from contextlib import contextmanager
 import pytest
 from daemon_node import number
 from lab_daemons import GatedLab
-from lab_node import HERE, ROOT, run
 from lab_pacemaker import loop_device, wait_for
+from lab_pacemaker_node import HERE, ROOT, run
 
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(900)]
 DEFAULTS = """crm_attribute --type op_defaults -n timeout -v 120s
@@ -140,7 +140,7 @@ SHUTDOWN = """
 import os, sys
 from pathlib import Path
 from daemon_node import number
-from enforcer.workflow.disks.shutdowns import shut_down_mounts, sync_mounts
+from enforcer.daemon.devices.shutdowns import shut_down_mounts, sync_mounts
 os.sync = None  # it would wait for every other filesystem too
 if sys.argv[2] == "True":
     sync_mounts(Path("/"), [number(sys.argv[1])])

@@ -8,8 +8,8 @@ import os
 from typing import Any
 
 import pytest
-from lab_node import PYTHON, ROOT
 from lab_pacemaker import Lab, LabError, Node, wait_for
+from lab_pacemaker_node import PYTHON, ROOT
 
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(900)]
 PLACE = "/run/lun7"

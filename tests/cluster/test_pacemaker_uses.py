@@ -11,8 +11,8 @@ from contextlib import contextmanager
 import pytest
 from daemon_node import lun_name
 from lab_daemons import GatedLab
-from lab_node import ROOT
 from lab_pacemaker import loop_device, wait_for
+from lab_pacemaker_node import ROOT
 
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="needs root"), pytest.mark.timeout(900)]
 LUN = lun_name(0)

@@ -11,8 +11,8 @@ import pytest
 from tools.bench import takeovers
 from tools.lab import pace
 from tools.lab.cluster import SETTINGS, WWN, Cluster
-from tools.lab.disk import SharedDisk
-from tools.lab.vm import Node
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.vm import Node
 from tools.test.at_end import Keep
 
 pytestmark = pytest.mark.timeout(1800)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tools.lab import ansible
+from tools.lab.systems import ansible
 
 
 @pytest.mark.timeout(900)  # with the installation

@@ -5,10 +5,10 @@ import subprocess
 import sys
 import tarfile
 
-from tools.lab import ansible
-from tools.lab.images import CHECKOUT
 from tools.lab.kubernetes.chart import CHART, Helm
-from tools.packaging import _rollout, tree
+from tools.lab.machines.images import CHECKOUT
+from tools.lab.systems import ansible
+from tools.packaging import rollout, tree
 
 
 def test_no_file_of_the_role_or_the_chart_is_left_out():
@@ -17,7 +17,7 @@ def test_no_file_of_the_role_or_the_chart_is_left_out():
 
 
 def test_helm_renders_the_archive_as_it_does_the_folder(tmp_path):
-    helm, archive = Helm(tmp_path), str(_rollout.chart(tmp_path, tmp_path))
+    helm, archive = Helm(tmp_path), str(rollout.chart(tmp_path, tmp_path))
     packed, plain = (helm.run("template", "--kube-version=1.30.0", each) for each in (archive, str(CHART)))
     assert packed == plain and "DaemonSet" in packed
 
@@ -25,7 +25,7 @@ def test_helm_renders_the_archive_as_it_does_the_folder(tmp_path):
 def test_the_collection_installs_and_its_role_passes_the_syntax_check(tmp_path):
     (tmp_path / "play.yml").write_text("- {hosts: all, roles: [mount_enforcer.cluster.mount_enforcer]}")
     for command in (
-        f"ansible-galaxy collection install --offline {_rollout.collection(tmp_path, tmp_path)}",
+        f"ansible-galaxy collection install --offline {rollout.collection(tmp_path, tmp_path)}",
         "ansible-galaxy collection verify --offline mount_enforcer.cluster",
         "ansible-playbook --syntax-check play.yml mount_enforcer.cluster.site",
     ):

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tools.lab import debian
-from tools.lab.images import CHECKOUT
+from tools.lab.machines.images import CHECKOUT
 
 pytestmark = pytest.mark.timeout(900)
 PYTHON = "/usr/bin/python3"

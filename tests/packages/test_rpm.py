@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tools.lab.images import CHECKOUT
+from tools.lab.machines.images import CHECKOUT
 
 pytestmark = pytest.mark.timeout(900)
 HOME = "usr/lib/mount-enforcer"

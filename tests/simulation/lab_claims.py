@@ -6,10 +6,10 @@ import json
 import pytest
 from lab_site import TTL_S, ask, records
 
+from tools.simulation.machine.uses import Use
 from tools.simulation.play import READY_S
 from tools.simulation.scheduler import sleep, until, world
 from tools.simulation.steps import Step
-from tools.simulation.uses import Use
 
 RULE = '[[rule]]\nid = "san"\non = ["mount", "swap", "write-open", "dm-load"]\nmatch = {{ device = {} }}\n'
 LINE = "/dev/sdc /srv ext4 x-enforcer\n"

@@ -6,10 +6,10 @@ import os
 
 from lab_site import ask, end, records
 
+from tools.simulation.machine.uses import Use
 from tools.simulation.play import READY_S
 from tools.simulation.scheduler import sleep, until
 from tools.simulation.steps import Step
-from tools.simulation.uses import Use
 
 RULE = '[[rule]]\nid = "own"\nmode = "off"\non = ["mount", "write-open"]\nmatch = { device = ["/dev/vdb"] }\n'
 SETTLE_S = 15

@@ -6,11 +6,11 @@ import json
 
 from tools.simulation import runs
 from tools.simulation.conditions import Fault
+from tools.simulation.machine.uses import Use
 from tools.simulation.play import READY_S, play
 from tools.simulation.scheduler import sleep, until, world
 from tools.simulation.steps import Step
 from tools.simulation.storage import Setup
-from tools.simulation.uses import Use
 
 TTL_S = 12  # each virtual second costs CPU
 

@@ -4,8 +4,8 @@
 from lab_site import TTL_S
 
 from tools.simulation import plans, runs
-from tools.simulation._quiet import settle
-from tools.simulation.bursts import Burst, hold_burst
+from tools.simulation.episodes.bursts import Burst, hold_burst
+from tools.simulation.judges.quiet import settle
 from tools.simulation.play import READY_S
 from tools.simulation.scheduler import sleep
 from tools.simulation.steps import Step

@@ -8,13 +8,14 @@ import pytest
 from lab_site import TTL_S, away, hold
 
 from enforcer.kernel import abi
-from enforcer.lost import files
-from enforcer.model.clock import boot_ns
-from tools.simulation import _promises, plans, runs
-from tools.simulation._drills import SILENCES, Drill, hold_drill
-from tools.simulation._quiet import Attempt, settle
+from enforcer.node import files
+from enforcer.util.clock import boot_ns
+from tools.simulation import plans, runs
 from tools.simulation.conditions import Conditions, Fault
+from tools.simulation.episodes.drills import SILENCES, Drill, hold_drill
 from tools.simulation.etcd import ROOT
+from tools.simulation.judges import promises as judges_promises
+from tools.simulation.judges.quiet import Attempt, settle
 from tools.simulation.network import FAULTS
 from tools.simulation.play import READY_S, calm
 from tools.simulation.scheduler import sleep, until, world
@@ -170,10 +171,10 @@ def test_nobody_takes_the_lease_of_a_dead_node_without_a_proof():
 )
 def test_only_the_eviction_of_a_writer_frees_its_lease_that_promises_nothing(monkeypatch, roles, keys, is_proof):
     complaints = []
-    monkeypatch.setattr(_promises, "world", SimpleNamespace(now=100, wrong=lambda *said: complaints.append(said)))
+    monkeypatch.setattr(judges_promises, "world", SimpleNamespace(now=100, wrong=lambda *said: complaints.append(said)))
     records = {"res/": {"lun/p1/node-0": {"boot_id": "node-0.1", "guarantee": "none"}}, "node/": {}, "fenced/": {}}
     lun = SimpleNamespace(name="lun", array=SimpleNamespace(type=7, keys=keys))
-    promises = _promises.Promises(SimpleNamespace(records=records.get), TTL_S, [lun])
+    promises = judges_promises.Promises(SimpleNamespace(records=records.get), TTL_S, [lun])
     for number, role in enumerate(roles, 1):
         records["roster/"] = {"lun": {"members": [{"boot_id": "node-0.1", "role": role}]}}
         if number == len(roles):

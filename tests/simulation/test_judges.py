@@ -9,13 +9,13 @@ import pytest
 
 from enforcer.kernel.abi import Guard, GuardState
 from tools.simulation import runs
-from tools.simulation.block import File
+from tools.simulation.machine.block import File
+from tools.simulation.machine.uses import Use
 from tools.simulation.plans import Plan
 from tools.simulation.play import READY_S, calm, play
 from tools.simulation.scheduler import sleep, until
 from tools.simulation.steps import Step
 from tools.simulation.storage import Setup
-from tools.simulation.uses import Use
 
 
 def _write_unasked(site, disk):

@@ -16,16 +16,16 @@ from lab_site import ask, check, records, works
 
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardFlag, GuardState
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from tools.packaging import bpf
 from tools.simulation import record, runs
-from tools.simulation.block import Device
 from tools.simulation.conditions import Conditions
-from tools.simulation.gate import Gate
+from tools.simulation.machine.block import Device
+from tools.simulation.machine.gate import Gate
+from tools.simulation.machine.tasks import running
 from tools.simulation.play import READY_S
 from tools.simulation.scheduler import sleep, until
 from tools.simulation.storage import MIRROR_UUID, Setup, label_btrfs
-from tools.simulation.tasks import running
 
 AWAY_S = 5  # the calls without a daemon are over by then
 

@@ -3,13 +3,13 @@
 
 import pytest
 from lab_site import ask, check, end, hold, works
-from test_promote import typed
 
+from tests.simulation.claims.test_promote import typed
+from tools.simulation.machine.uses import Use
 from tools.simulation.play import READY_S
 from tools.simulation.scheduler import sleep, until, world
 from tools.simulation.steps import Step
 from tools.simulation.storage import Lun
-from tools.simulation.uses import Use
 
 RULE = '[[rule]]\nid = "{}"\non = [{}]\nmatch = {{ device = "wwn-*" }}\nmode = "{}"\n'
 WRITING = '"mount", "swap", "write-open", "dm-load"'

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from enforcer.cli import headline
+from enforcer.cli.views import headline
 from enforcer.health import own, peers, standby
 from enforcer.model.findings import Finding, finding
 from enforcer.model.node_state import Guard, LunGuard, NodeState

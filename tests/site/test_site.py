@@ -10,10 +10,10 @@ import re
 import pytest
 from lab_findings import findings, first_line
 
-from enforcer.cli import finding_lines
+from enforcer.cli.views import finding_lines
 from enforcer.model.findings import CODES
 from tools.lab import browser
-from tools.site._build import build
+from tools.site.build import build
 
 # From the logs of guests, the recorded day and the samples of releases, with the place that explains each.
 MESSAGES = {

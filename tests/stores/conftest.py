@@ -16,25 +16,25 @@ from lab_kubernetes import KubernetesCluster
 from lab_sanlock import Disk, SanlockHosts
 from lab_tls import Secured, secured
 
-from enforcer.cluster.etcd import access as etcd_access
-from enforcer.cluster.etcd import board as etcd_board
-from enforcer.cluster.etcd import rosters as etcd_rosters
-from enforcer.cluster.etcd import session as etcd_session
-from enforcer.cluster.etcd import store as etcd_store
-from enforcer.cluster.etcd import tls as etcd_tls
-from enforcer.cluster.external import peer as external_peer
-from enforcer.cluster.external import store as external_store
-from enforcer.cluster.kubernetes import api as kubernetes_api
-from enforcer.cluster.sanlock import _joining as sanlock_joining
-from enforcer.cluster.sanlock import rosters as sanlock_rosters
-from enforcer.cluster.sanlock import store as sanlock_store
-from enforcer.cluster.sqlite_store import SqliteStore
-from enforcer.model.errors import StoreUnavailable
+from enforcer.stores.etcd import board as etcd_board
+from enforcer.stores.etcd import rosters as etcd_rosters
+from enforcer.stores.etcd import session as etcd_session
+from enforcer.stores.etcd import store as etcd_store
+from enforcer.stores.etcd.connection import access as etcd_access
+from enforcer.stores.external import peer as external_peer
+from enforcer.stores.external import store as external_store
+from enforcer.stores.http import tls as etcd_tls
+from enforcer.stores.kubernetes.connection import api as kubernetes_api
+from enforcer.stores.sanlock import joining as sanlock_joining
+from enforcer.stores.sanlock import rosters as sanlock_rosters
+from enforcer.stores.sanlock import store as sanlock_store
+from enforcer.stores.sqlite import SqliteStore
+from enforcer.util.errors import StoreUnavailable
 from tools.lab import pace
-from tools.lab.etcd import EtcdServer as Members
 from tools.lab.kubernetes.control_plane import ControlPlane
 from tools.lab.kubernetes.programs import NoKubernetes
 from tools.lab.process import prefer
+from tools.lab.servers.etcd import EtcdServer as Members
 from tools.test.suites import STARVED
 
 PACE = pytest.StashKey[pace.Case]()

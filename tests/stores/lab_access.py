@@ -10,14 +10,14 @@ from collections.abc import Iterator
 import pytest
 from lab_tls import PASSWORD
 
-from enforcer.cluster.etcd.access import EtcdAccess
-from enforcer.cluster.etcd.api import Etcd, get_prefix
-from enforcer.cluster.etcd.session import SessionFacts
-from enforcer.cluster.etcd.store import EtcdStore
-from enforcer.model.errors import StoreUnavailable
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Denied, Holder, Standing
-from enforcer.model.resource import ResourceId
 from enforcer.settings import Store
+from enforcer.stores.etcd.connection.access import EtcdAccess
+from enforcer.stores.etcd.connection.api import Etcd, get_prefix
+from enforcer.stores.etcd.session import SessionFacts
+from enforcer.stores.etcd.store import EtcdStore
+from enforcer.util.errors import StoreUnavailable
 
 ROOT = "/enforcer/test/"
 

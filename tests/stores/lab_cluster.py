@@ -22,23 +22,23 @@ import pytest
 from lab_sanlock import Disk
 from lab_waiting import LONG_S
 
-from enforcer.cluster import _boot_names
-from enforcer.cluster.attendance import Attendance
-from enforcer.cluster.etcd.access import EtcdAccess
-from enforcer.cluster.etcd.client import EtcdCaller, EtcdClient
-from enforcer.cluster.etcd.session import EtcdSession
-from enforcer.cluster.etcd.store import EtcdStore
-from enforcer.cluster.external.store import ExternalStore
-from enforcer.cluster.kubernetes.api import Api
-from enforcer.cluster.kubernetes.session import KubernetesSession
-from enforcer.cluster.kubernetes.store import KubernetesStore
-from enforcer.cluster.sanlock.store import SanlockStore
-from enforcer.cluster.sqlite_store import SqliteStore
+from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import Denied, Granted, Guarantee, Holder
-from enforcer.model.resource import Mode
+from enforcer.node import former_names as node_former_names
 from enforcer.settings import Store
-from tools.lab.etcd import program
-from tools.lab.ports import free_ports
+from enforcer.stores.attendance import Attendance
+from enforcer.stores.etcd.connection.access import EtcdAccess
+from enforcer.stores.etcd.connection.client import EtcdCaller, EtcdClient
+from enforcer.stores.etcd.session import EtcdSession
+from enforcer.stores.etcd.store import EtcdStore
+from enforcer.stores.external.store import ExternalStore
+from enforcer.stores.kubernetes.connection.api import Api
+from enforcer.stores.kubernetes.session import KubernetesSession
+from enforcer.stores.kubernetes.store import KubernetesStore
+from enforcer.stores.sanlock.store import SanlockStore
+from enforcer.stores.sqlite import SqliteStore
+from tools.lab.servers.etcd import program
+from tools.lab.servers.ports import free_ports
 
 GFS_CLUSTERD = Path(__file__).resolve().parents[2] / "tools/examples/gfs_clusterd.py"
 
@@ -238,7 +238,7 @@ class Cluster:
         machine = Path(self.where) / urllib.parse.quote(holder.node, safe="")
         for name in former_names:
             (machine / holder.boot_id).mkdir(parents=True, exist_ok=True)
-            _boot_names.give_up(machine / holder.boot_id, name)
+            node_former_names.give_up(machine / holder.boot_id, name)
         live = KubernetesSession(api, access, holder, machine / holder.boot_id, machine)
         store = KubernetesStore(api, holder, access.deadlines(), machine / holder.boot_id, lambda: live.facts)
         store.standing.join_s = 0

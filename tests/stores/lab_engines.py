@@ -29,16 +29,16 @@ import pytest
 from lab_cluster import Cluster, EtcdServer, Node, external
 from lab_kubernetes import at_the_copy
 
-from enforcer.cluster.etcd import store as etcd_store
-from enforcer.cluster.etcd.client import EtcdClient
-from enforcer.cluster.external import store as external_store
-from enforcer.cluster.kubernetes import api as kubernetes_api
-from enforcer.cluster.sanlock import area as sanlock_area
-from enforcer.cluster.sanlock import store as sanlock_store
-from enforcer.cluster.sqlite_store import SqliteStore
-from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Holder
-from tools.lab.etcd import EtcdServer as Members
+from enforcer.stores.etcd import store as etcd_store
+from enforcer.stores.etcd.connection.client import EtcdClient
+from enforcer.stores.external import store as external_store
+from enforcer.stores.kubernetes.connection import api as kubernetes_api
+from enforcer.stores.sanlock import area as sanlock_area
+from enforcer.stores.sanlock import store as sanlock_store
+from enforcer.stores.sqlite import SqliteStore
+from enforcer.util.errors import EnforcerError
+from tools.lab.servers.etcd import EtcdServer as Members
 
 
 class Absence(StrEnum):

@@ -17,7 +17,7 @@ from lab_script import ME, Json
 from lab_waiting import LONG_S
 
 from enforcer.model.lease import Holder
-from tools.lab.listening import listens
+from tools.lab.servers.listening import listens
 
 
 def serve(shared: Path, socket: Path) -> subprocess.Popen[bytes]:

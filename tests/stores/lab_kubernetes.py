@@ -9,12 +9,12 @@ from dataclasses import dataclass, field
 
 from lab_cluster import Cluster, Node, until
 
-from enforcer.cluster.kubernetes.api import ROOT
-from enforcer.cluster.kubernetes.objects import name_of
-from enforcer.cluster.kubernetes.sessions import TAINT
 from enforcer.model.deadlines import margin_s
 from enforcer.model.lease import Denied, Holder, Liveness, Standing
 from enforcer.settings import Store, StoreKind
+from enforcer.stores.kubernetes.connection.api import ROOT
+from enforcer.stores.kubernetes.objects import name_of
+from enforcer.stores.kubernetes.sessions import TAINT
 from tools.lab import pace
 from tools.lab.kubernetes.control_plane import ControlPlane
 

@@ -10,8 +10,8 @@ from unittest import mock
 
 from lab_cluster import Node
 
-from enforcer.cluster.sanlock import area
-from enforcer.model.errors import StoreUnavailable
+from enforcer.stores.sanlock import area
+from enforcer.util.errors import StoreUnavailable
 
 Deliver = Callable[[], Awaitable[object]]
 

@@ -15,13 +15,13 @@ from urllib.parse import urlsplit
 
 from lab_waiting import LONG_S
 
-from enforcer._control_client import Client
-from enforcer.lost import groups
-from enforcer.lost.files import revoker_trouble
-from enforcer.lost.named import read_named
-from enforcer.model.errors import EnforcerError
+from enforcer.frontend.control_client import Client
+from enforcer.node import groups
+from enforcer.node.files import revoker_trouble
+from enforcer.node.named import read_named
+from enforcer.util.errors import EnforcerError
 from tools.lab import pace
-from tools.lab.ports import free_ports
+from tools.lab.servers.ports import free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = str(Path(__file__).with_name("lease_programs.py"))

@@ -27,13 +27,13 @@ from lab_node import make_node
 from lab_volumes import Shared, X, Y
 
 from enforcer import settings
-from enforcer.daemon import control
-from enforcer.daemon.core import Start
+from enforcer.daemon.control import server
+from enforcer.daemon.lvm.groups import Groups
+from enforcer.daemon.wiring.core import Start
 from enforcer.kernel import abi
+from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.model.lease import Claim, Granted, Holder, NodeRecord
 from enforcer.model.lease_names import resource_of
-from enforcer.model.resource import DevNum, ResourceId
-from enforcer.workflow.volumes.groups import Groups
 
 Json = dict[str, Any]
 LUN = "wwn-0x5000c500a0000000"
@@ -81,7 +81,7 @@ async def daemon(place: Path) -> AsyncIterator[Callable[[Json], Awaitable[list[J
         return all(node["mounts"] for node in nodes) and (place / "state/seen.json").exists()
 
     async with AsyncExitStack() as stack:
-        stack.enter_context(pytest.MonkeyPatch.context()).setattr(control, "_uid", lambda _: 0)
+        stack.enter_context(pytest.MonkeyPatch.context()).setattr(server, "_uid", lambda _: 0)
         stack.push_async_callback(others.close)
         two = await others.boot("node-2")
         await two.store.publish(replace(program.PUBLISHED, luns=frozenset({LUN})).entries(), "cd" * 32)

@@ -10,12 +10,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from enforcer.cluster.sanlock.area import BODIES_AT, LOCK, LOCK_AT, Area
-from enforcer.cluster.sanlock.client import SanlockDaemon, Space
-from enforcer.cluster.sanlock.records import Records
-from enforcer.cluster.sanlock.store import SanlockStore
 from enforcer.model.lease import Holder
-from tools.lab.sanlock import SanlockHosts, create
+from enforcer.stores.sanlock.area import BODIES_AT, LOCK, LOCK_AT, Area
+from enforcer.stores.sanlock.client import SanlockDaemon, Space
+from enforcer.stores.sanlock.records import Records
+from enforcer.stores.sanlock.store import SanlockStore
+from tools.lab.servers.sanlock import SanlockHosts, create
 
 IO_TIMEOUT_S = 1
 HOSTS, BODY_BYTES = 8, 1 << 16

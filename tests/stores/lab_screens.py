@@ -15,15 +15,15 @@ import lab_node
 import pytest
 from lab_cluster import Node
 
-from enforcer._control_client import Client
 from enforcer.cli.main import main
 from enforcer.cluster.view import NoCluster
-from enforcer.daemon.mounted.cluster_mounts import ClusterMounts
-from enforcer.daemon.queries.layers_verb import LayersVerb
-from enforcer.daemon.queries.own_devices import OwnDevices
-from enforcer.daemon.queries.verbs import Who
-from enforcer.workflow.inspection.readers import Looking
-from enforcer.workflow.leasing.store_state import StoreState
+from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.mounts.cluster_mounts import ClusterMounts
+from enforcer.daemon.status.layers_verb import LayersVerb
+from enforcer.daemon.status.own_devices import OwnDevices
+from enforcer.daemon.status.readers import Looking
+from enforcer.daemon.status.verbs import Who
+from enforcer.frontend.control_client import Client
 
 _ALL_CLEAR = ("free", "no leases", "0 leases", "layers agree", "nothing is mounted\n", "no node has", "holds no lease")
 

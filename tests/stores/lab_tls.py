@@ -17,8 +17,8 @@ from typing import Any
 import trustme
 from lab_cluster import EtcdServer, serve
 
-from enforcer.cluster.etcd.records import Layout
 from enforcer.settings import Store, StoreKind
+from enforcer.stores.etcd.records import Layout
 
 PASSWORD = "correct horse"
 

@@ -20,8 +20,8 @@ from pathlib import Path
 
 def daemon(file: str) -> None:
     from enforcer import settings
-    from enforcer.daemon.core import Start
     from enforcer.daemon.service import Service
+    from enforcer.daemon.wiring.core import Start
     from tools.rig.deadlines import Deadlines
     from tools.rig.gate import FakeGate
 

@@ -15,10 +15,10 @@ from pathlib import Path
 import pytest
 from lab_day import DAY, ONE, ROOT, answer, enforcer, later, records
 
-from enforcer.audit.following import follow
 from enforcer.audit.log_file import LogFile
-from enforcer.audit.reader import ALL
-from enforcer.audit.reading import Reading
+from enforcer.audit.read.following import follow
+from enforcer.audit.read.reader import ALL
+from enforcer.audit.read.reading import Reading
 from enforcer.audit.record import Origin, notice
 from enforcer.audit.writer import AuditLog
 

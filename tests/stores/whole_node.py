@@ -17,18 +17,18 @@ from pathlib import Path
 import enforcer
 from enforcer import settings
 from enforcer.cli import main as cli
-from enforcer.cluster import identity
-from enforcer.cluster.etcd import joining
-from enforcer.cluster.kubernetes import looks, standing
-from enforcer.cluster.machine import Machine
-from enforcer.cluster.sanlock import client
-from enforcer.daemon import control
-from enforcer.daemon.core import Start
-from enforcer.daemon.rounds import reconcile
+from enforcer.daemon.control import server
+from enforcer.daemon.reconcile import reconcile
 from enforcer.daemon.service import Service
+from enforcer.daemon.wiring.core import Start
 from enforcer.keeper import duties
 from enforcer.kernel import abi
-from enforcer.lost import single_instance
+from enforcer.node import identity, single_instance
+from enforcer.node.machine import Machine
+from enforcer.stores.etcd import joining
+from enforcer.stores.kubernetes import looks
+from enforcer.stores.kubernetes.nodes import standing
+from enforcer.stores.sanlock import client
 from tools.rig import many_luns
 from tools.rig.deadlines import Deadlines
 from tools.rig.disks import Disks
@@ -74,26 +74,26 @@ class WholeNode:
         await self._daemon
 
     async def detach(self) -> str:
-        from enforcer.daemon.detached import tell_peers
+        from enforcer.daemon.offline.detached import tell_peers
 
         return await asyncio.to_thread(tell_peers, self._settings)
 
     async def let_keeper_tell(self) -> None:
         """Leave the mark of a detach, and run the keeper's helper in this process, which has the node's boot id."""
         from enforcer.daemon._gate_gone import publish
-        from enforcer.keeper import _gate_report
+        from enforcer.keeper import gate_report
 
         (self._place / "run/detached").touch()
-        _gate_report.run_helper = publish
+        gate_report.run_helper = publish
         self._report = asyncio.create_task(WATCH_GATE(duties.Keeper(self._settings)))
 
     async def remove(self) -> list[str]:
-        from enforcer.install._removal import announce
+        from enforcer.install.removal import announce
 
         return await asyncio.to_thread(list, announce(self._settings, self._place / "root"))
 
     async def leave(self) -> str:
-        from enforcer.install._leaving import tell_old_cluster
+        from enforcer.install.leaving import tell_old_cluster
         from enforcer.settings.sections import Change, Identity
 
         change = Change(Identity(settings.StoreKind.SQLITE), Identity.of(self._settings.store))
@@ -101,10 +101,10 @@ class WholeNode:
 
 
 async def main(place: Path) -> None:
-    assert not {"enforcer.cluster.sanlock.store", "enforcer.keeper.renewals"} & sys.modules.keys()
+    assert not {"enforcer.stores.sanlock.store", "enforcer.keeper.renewals"} & sys.modules.keys()
     client.SOCKET = sys.argv[2]  # those two take it for their default
     identity._BOOT_ID = place / "boot-id"
-    control._uid = lambda _: 0
+    server._uid = lambda _: 0
     reconcile.EVERY_S = looks.SWEEP_S = joining.ROUND_S = standing.ROUND_S = ROUND_S
     # The keeper must only renew, and leave this machine's processes alone.
     duties.Machine = lambda me, state_dir, *_: Machine(me, state_dir, place / "root")

@@ -39,7 +39,7 @@ def pytest_configure(config: pytest.Config) -> None:
 def recorded_commands(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """List the commands that have recorded themselves. None may reach the audit log of this machine."""
     commands: list[str] = []
-    monkeypatch.setattr("enforcer.cli._recorded.note", lambda _settings, command, *_: commands.append(command))
+    monkeypatch.setattr("enforcer.cli.recorded.note", lambda _settings, command, *_: commands.append(command))
     return commands
 
 
@@ -62,7 +62,7 @@ def only_loopback():
 def no_old_store(monkeypatch: pytest.MonkeyPatch) -> None:
     """Leave out the visit to the store that a node leaves. That has tests of its own."""
     for step in ("check", "leave", "stay"):
-        monkeypatch.setattr(f"enforcer.install._old_store.OldStore.{step}", AsyncMock(side_effect=lambda **_: []))
+        monkeypatch.setattr(f"enforcer.install.old_store.OldStore.{step}", AsyncMock(side_effect=lambda **_: []))
 
 
 gc.disable()  # there is no garbage while thousands of tests are collected

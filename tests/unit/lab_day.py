@@ -14,14 +14,14 @@ from typing import Any, NamedTuple
 
 import jsonschema
 
+from enforcer.audit.history.scan import seconds, written
 from enforcer.cli.main import main
-from enforcer.history.scan import seconds, written
 
 ROOT = Path(__file__).resolve().parents[2]
 DAY = ROOT / "tests/unit/day"
 ONE, TWO = DAY / "node-1.jsonl", DAY / "node-2.jsonl"
 BOTH = ("--file", ONE, "--file", TWO)
-RELEASED = ROOT / "tests/unit/released/samples"
+RELEASED = ROOT / "tests/compat/samples"
 DB, WEB, FORGOTTEN = "wwn-0x5000c50015ea71ac", "wwn-0x5000c50015ea71ad", "wwn-0x5000d2000000000a"
 REPLIES = json.loads((DAY / "replies.json").read_text())
 SCHEMAS = json.loads((ROOT / "docs/monitoring/output.schema.json").read_text())["$defs"]

@@ -7,22 +7,22 @@ import shutil
 
 from lab_waiting import LONG_S
 
+from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.reserved_luns import ReservedLuns
+from enforcer.daemon.leases.lease_client import LeaseClient
+from enforcer.daemon.leases.leases import Leases
+from enforcer.daemon.leases.release import kept_leases
+from enforcer.daemon.leases.release.kept_leases import LeftoverMounts
+from enforcer.daemon.reservations.lease_reservations import Reservations
+from enforcer.daemon.usage.counts import Uses
 from enforcer.kernel import abi
+from enforcer.model.disks.resource import DevNum, UseKind
 from enforcer.model.lease import Granted
-from enforcer.model.resource import DevNum, UseKind
 from enforcer.policy.rules import Defaults, Match, Policy, Rule
-from enforcer.storage.identity import Identities
-from enforcer.storage.map_memory import MapMemory
-from enforcer.storage.system import SystemDevices
-from enforcer.workflow.current_policy import CurrentPolicy
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.reserved_luns import ReservedLuns
-from enforcer.workflow.disks.use_counts import Uses
-from enforcer.workflow.leasing import kept_leases
-from enforcer.workflow.leasing.kept_leases import LeftoverMounts
-from enforcer.workflow.leasing.lease_client import LeaseClient
-from enforcer.workflow.leasing.leases import Leases
-from enforcer.workflow.reservations.lease_reservations import Reservations
+from enforcer.storage.identity.map_memory import MapMemory
+from enforcer.storage.identity.resolve import Identities
+from enforcer.storage.identity.system import SystemDevices
 from tools.rig.disks import LabDisks
 from tools.rig.machine import Machine
 from tools.rig.tables import DictTables

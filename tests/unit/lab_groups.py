@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from lab_waiting import wait_for
 
-from enforcer.lost import groups
-from enforcer.model.errors import EnforcerError
+from enforcer.node import groups
+from enforcer.util.errors import EnforcerError
 
 #: Ignores SIGTERM, and has a grandchild that does so too, and that has left its session.
 STUBBORN = """

@@ -9,10 +9,10 @@ import json
 from pathlib import Path
 
 from enforcer import settings
-from enforcer.cli import kubernetes
 from enforcer.cli.arguments import parser
-from enforcer.cli.output import Output
-from enforcer.linux import atomic_file
+from enforcer.cli.setup import kubernetes
+from enforcer.frontend.output import Output
+from enforcer.linux.files import atomic_file
 
 # As a kubelet writes it after it has joined with kubeadm's token.
 KUBEADM = """\

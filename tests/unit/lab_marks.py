@@ -7,7 +7,7 @@ import base64
 import struct
 import zlib
 
-from enforcer.storage import clusterfs
+from enforcer.storage.filesystems import clusterfs
 
 # The first 8 KiB of a disk after pvcreate and vgcreate of LVM 2.03.16, with the system ID "ha1".
 PV = zlib.decompress(

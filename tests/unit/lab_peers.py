@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The records of nodes that have published their states. A guard is written as its letter."""
 
-from enforcer.model import disk_facts, node_state
+from enforcer.model import node_state
+from enforcer.model.disks import disk_facts
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Holder, NodeRecord
 from enforcer.model.node_state import Guard, NodeState, guards_of
-from enforcer.model.resource import ResourceId
 
 GUARDED = {"wwn-a": "e", "wwn-b": "e"}
 

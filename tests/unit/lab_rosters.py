@@ -6,11 +6,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 
-from enforcer.cluster import rosters
-from enforcer.cluster.claims import Witness
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Holder, Lease
-from enforcer.model.resource import ResourceId
-from enforcer.model.roster import Member, Roster
+from enforcer.model.reservations.roster import Member, Roster
+from enforcer.stores import rosters
+from enforcer.stores.claims import Witness
 
 
 @dataclass

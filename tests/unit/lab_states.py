@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from enforcer.model import node_state
-from enforcer.model.disk_facts import Published
+from enforcer.model.disks.disk_facts import Published
 from enforcer.model.node_state import Gate, Guard, LunGuard, NodeState
 
 

@@ -66,7 +66,7 @@ def play(scene: Path, name: str, where: Path, units: dict[str, str]) -> Any:
     """What a function of the module ``scene`` returns, called with ``where`` by a service of that systemd."""
     place = where / "units"
     place.mkdir(parents=True)
-    paths = [str(ROOT), str(ROOT / "tests/unit"), str(ROOT / "tests/unit/uses"), str(scene.parent)]
+    paths = [str(ROOT), str(ROOT / "tests/unit"), str(ROOT / "tests/unit/umount/users"), str(scene.parent)]
     program, answer = where / "scene.py", where / "answer"
     program.write_text(
         f"import json, pathlib, sys, traceback\nsys.path[:0] = {paths!r}\n"

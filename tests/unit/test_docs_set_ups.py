@@ -13,14 +13,14 @@ import pytest
 
 from enforcer import settings
 from enforcer.cli.arguments import parser
-from enforcer.cluster.sanlock.client import WATCHDOG_FIRE_S
-from enforcer.cluster.sanlock.standstill import STILL_TIMEOUTS
-from enforcer.cluster.session import SLACK_S
 from enforcer.install.kubernetes.files import TIMES
 from enforcer.install.pair.settings_file import IO_TIMEOUT_S, of_pair
 from enforcer.model.deadlines import ROUND_S, SECOND_NS
+from enforcer.node.session import SLACK_S
+from enforcer.stores.sanlock.client import WATCHDOG_FIRE_S
+from enforcer.stores.sanlock.standstill import STILL_TIMEOUTS
 from tests.unit.lab_day import ROOT, answer
-from tools.lab import page
+from tools.lab.systems import page
 
 NAMES = ("choosing.md", "takeover.md", "reservations.md", "sanlock.md")
 PAGES = {name: (ROOT / "docs" / name).read_text() for name in NAMES}

@@ -12,12 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from enforcer.daemon import assembly, backends, signals
+from enforcer.daemon import assembly, signals
+from enforcer.daemon.config import backends
+from enforcer.daemon.requests.stages import consent
 from enforcer.keeper import duties
 from enforcer.revoker import serving
 from enforcer.settings import readers
-from enforcer.uses import managers
-from enforcer.workflow.requests import consent
+from enforcer.umount.users import managers
 from tools.packaging.bpf import ROOT
 
 #: The functions that may import late. Those named ``wiring`` and ``backends`` run only at the start.

@@ -148,10 +148,10 @@ SMALL = {
         "enforcer.policy.fields",
         "enforcer.model.deadlines",
         "enforcer.model.findings",
-        "enforcer.model.left_out",
+        "enforcer.util.redact",
         "enforcer.model.places",
-        "enforcer.lost._eviction",
-        "enforcer.lost.options",
+        "enforcer.settings.eviction",
+        "enforcer.settings.lost",
     }
 }  # the keeper loads it
 LAZY = {
@@ -373,7 +373,7 @@ def test_the_keepers_imports_stay_small() -> None:
     program = (
         "import sys; sys.modules['ssl'] = None\n"  # as the keeper does without TLS
         "import enforcer.keeper.duties\n"
-        "heavy = ('http.client', 'sqlite3', 'hashlib', 'enforcer.cluster.claims')\n"
+        "heavy = ('http.client', 'sqlite3', 'hashlib', 'enforcer.stores.claims')\n"
         "print([m for m in heavy if m in sys.modules])\n"
         "print(next(l.split()[1] for l in open('/proc/self/status') if l.startswith('VmRSS')))\n"
     )

@@ -99,7 +99,7 @@ def test_help_loads_next_to_nothing(program: str) -> None:
 @pytest.mark.parametrize("verb", VERBS)
 def test_help_of_a_verb_loads_no_verb(verb: str) -> None:
     modules = loaded("enforcer", verb, "--help")
-    assert [module for module in modules if module.startswith("enforcer.cli.verbs")] == []
+    assert [module for module in modules if module.startswith("enforcer.cli.commands")] == []
     assert slow(modules) == set()
 
 
@@ -116,7 +116,7 @@ def test_help_of_a_verb_loads_no_verb(verb: str) -> None:
 )
 def test_what_asks_the_daemon_loads_a_socket_and_json(command: list[str]) -> None:
     modules = loaded("enforcer", *NOWHERE, *command)
-    assert f"enforcer.cli.verbs.{command[0]}" in modules
+    assert f"enforcer.cli.commands.{command[0]}" in modules
     assert slow(modules) - {"pathlib"} == set()  # --socket has made a path
 
 
@@ -135,7 +135,8 @@ STORES = {
 MADE = """
 import sys
 from enforcer import settings
-from enforcer.daemon import backends, main, signals
+from enforcer.daemon.config import backends
+from enforcer.daemon import main, signals
 from enforcer.model.lease import Holder
 chosen = settings.parse({text!r})
 access = backends.make_access(chosen)
@@ -151,11 +152,15 @@ def test_the_daemon_loads_the_store_that_is_set_and_no_other(kind: str, tmp_path
     text = f'[store]\n{STORES[kind]}\n[paths]\nstate_dir = "{tmp_path}"\nrun_dir = "{tmp_path}"\n'
     done = python(MADE.format(text=text))
     modules = done.stdout.split()
-    names = {each: {f"enforcer.cluster.{each}.store", f"enforcer.cluster.{each}_store"} for each in STORES}
+    names = {
+        each: {"enforcer.stores.sqlite" if each == "sqlite" else f"enforcer.stores.{each}.store"} for each in STORES
+    }
     assert {each for each in STORES if names[each] & {*modules}} == {kind}, done.stderr
-    others = {"enforcer.cluster.manager.pacemaker", "xml", "rich", "elftools", "importlib.resources", "tomlkit"}
+    others = {"enforcer.cluster.pacemaker.pacemaker", "xml", "rich", "elftools", "importlib.resources", "tomlkit"}
     assert others & {*modules} == set()
-    assert ("enforcer.cluster.etcd.client" in modules) == (kind in ("etcd", "sanlock"))  # which share their records
+    assert ("enforcer.stores.etcd.connection.client" in modules) == (
+        kind in ("etcd", "sanlock")
+    )  # which share their records
 
 
 KEEPER = """
@@ -164,7 +169,9 @@ from enforcer.keeper import main
 main._stay_small(["http://192.0.2.1:2379"])
 from enforcer.keeper import duties
 """
-WITH_ETCD = "from enforcer.cluster.etcd import access, same_cluster, session\n"
+WITH_ETCD = (
+    "from enforcer.stores.etcd.connection import access; from enforcer.stores.etcd import same_cluster, session\n"
+)
 REVOKER = "import sys\nfrom enforcer import settings\nfrom enforcer.revoker import main, serving\n"
 HELD = """
 rss = next(line.split()[1] for line in open("/proc/self/status") if line.startswith("VmRSS"))
@@ -175,9 +182,9 @@ print(rss, *sys.modules)
 @pytest.mark.parametrize(
     ("code", "mib", "without"),
     [
-        (KEEPER, 14, {"enforcer.cluster.etcd.client", "enforcer.kernel.upcall"}),
-        (KEEPER + WITH_ETCD, 14, {"enforcer.cluster.claims"}),
-        (REVOKER, 14, {"asyncio", "enforcer.cluster", "enforcer.kernel"}),
+        (KEEPER, 14, {"enforcer.stores.etcd.connection.client", "enforcer.kernel.upcall"}),
+        (KEEPER + WITH_ETCD, 14, {"enforcer.stores.claims"}),
+        (REVOKER, 14, {"asyncio", "enforcer.cluster", "enforcer.kernel", "enforcer.stores"}),
     ],
     ids=["keeper", "keeper with etcd", "revoker"],
 )
@@ -203,7 +210,7 @@ def test_an_interrupted_start_says_nothing(program: str, arguments: list[str]) -
         return python(INTERRUPTED.format(at=at, module=PROGRAMS[program], arguments=arguments))
 
     begun = interrupted("").stderr.rsplit("\n", 1)[-1].split()
-    ours = begun[begun.index("enforcer.model") + 1 :]
+    ours = begun[begun.index("enforcer.util") + 1 :]
     assert len(ours) > 5
     for at in {*ours[:: len(ours) // 5], ours[-1]}:
         done = interrupted(at)

@@ -13,12 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import Cluster, NotFree
+from tools.lab.machines.vm import Node
 from tools.lab.promise import promise
 from tools.lab.story import RefusedOrLate, Story
-from tools.lab.vm import Node
-from tools.lab.volumes import Group, volume_group
+from tools.lab.uses import ways
+from tools.lab.uses.volumes import Group, volume_group
 from tools.test.at_end import pytest_sessionfinish as pytest_sessionfinish
 from tools.test.at_end import pytest_terminal_summary as pytest_terminal_summary
 from tools.test.at_end import pytest_testnodedown as pytest_testnodedown

@@ -29,15 +29,15 @@ from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from enforcer.cluster.sqlite_store import SqliteStore
 from enforcer.kernel import fuse
+from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.model.intent import Caller, Intent
 from enforcer.model.lease import Claim, Granted, Holder
-from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.policy import parse
 from enforcer.policy.engine import PolicyVerdict, decide
 from enforcer.policy.rules import Policy
-from tools.bench import _pacemaker, counts, elapsed, figures, machines, native, reserved
+from enforcer.stores.sqlite import SqliteStore
+from tools.bench import counts, elapsed, figures, machines, native, pacemaker, reserved
 from tools.scaling import audit, daemon, fleet, policy, views, volumes
 from tools.scaling.curve import Curve
 
@@ -157,9 +157,9 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--rounds", type=_at_least(1), default=volumes.ROUNDS, metavar="N", help=rounds)
     plugs = f"pull the plug so often for each figure of the parts takeover and luns, instead of {reserved.RUNS} times"
     made.add_argument("--plugs", type=_at_least(1), default=reserved.RUNS, metavar="N", help=plugs)
-    stores = f"for the part pacemaker, only these of {', '.join(_pacemaker.STORES)}"
+    stores = f"for the part pacemaker, only these of {', '.join(pacemaker.STORES)}"
     made.add_argument(
-        "--stores", nargs="+", choices=_pacemaker.STORES, default=_pacemaker.STORES, metavar="STORE", help=stores
+        "--stores", nargs="+", choices=pacemaker.STORES, default=pacemaker.STORES, metavar="STORE", help=stores
     )
     rows = f"for the part elapsed, only these of {', '.join(elapsed.ROWS)}"
     made.add_argument("--rows", nargs="+", choices=elapsed.ROWS, default=elapsed.ROWS, metavar="ROW", help=rows)
@@ -208,7 +208,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         )
         found |= run.measure()
     if "pacemaker" in parts:
-        found["pacemaker"] = _drawn([*_pacemaker.measure(options.kernel, options.stores)], "under Pacemaker")
+        found["pacemaker"] = _drawn([*pacemaker.measure(options.kernel, options.stores)], "under Pacemaker")
     line = json.dumps(found)
     print(line)
     if options.json:

@@ -10,11 +10,11 @@ from __future__ import annotations
 import re
 import sys
 
-from enforcer._hold import initramfs
+from enforcer.boot.hold import initramfs
 from tools.bench.path_length import COUNTING
 from tools.lab.debian import Debian
-from tools.lab.disk import SharedDisk
-from tools.lab.stack_site import StackSite, stack_site
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.systems.stack_site import StackSite, stack_site
 
 _WWN = 0x5000C50015EA7400
 _LUNS = 4

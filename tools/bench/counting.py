@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from tools.bench import peer
 from tools.bench.path_length import COUNTING
 from tools.lab.cluster import Cluster
-from tools.lab.vm import Node, Spawned
+from tools.lab.machines.vm import Node, Spawned
 
 LONG_S = 900  # a guest that counts is slow, and its own clock does not show it
 # This is the clock of clock_getcpuclockid(3). Unlike schedstat, it includes the threads that have ended.

@@ -14,10 +14,11 @@ from functools import partial
 from tools.bench import counting, figures, peer
 from tools.bench.counting import LONG_S, Count, CountingLab, Meter
 from tools.bench.figures import Figure
-from tools.lab import pace, ways
+from tools.lab import pace
+from tools.lab.machines.vm import CommandFailed
 from tools.lab.promise import promise
-from tools.lab.vm import CommandFailed
-from tools.lab.volumes import Group
+from tools.lab.uses import ways
+from tools.lab.uses.volumes import Group
 from tools.scaling import volumes
 
 _TRIES = 9

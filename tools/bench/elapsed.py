@@ -15,7 +15,7 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from enforcer.daemon.loop import Loop
+from enforcer.daemon.base.loop import Loop
 from tools.bench import slow_site
 from tools.bench.slow_site import Took
 from tools.lab.kubernetes.programs import NoKubernetes

@@ -2,7 +2,7 @@
 """What the product costs and what it saves, measured on a running lab, each figure beside a counterpart of the same
 run: with emulated CPUs a time alone means nothing, the ratio of two does.
 
-System calls are timed by a C program in the guest (``tools/lab/timed.c``), for an interpreter in the loop would be
+System calls are timed by a C program in the guest (``tools/lab/uses/timed.c``), for an interpreter in the loop would be
 most of what is seen. Node-2 is measured; node-1 only holds what node-2 shall be refused. Every function leaves the
 LUNs free and the daemons running, and raises CommandFailed if something else happened than what it was to time: a
 refusal must not pass for a fast mount.
@@ -20,11 +20,11 @@ from errno import EBUSY
 from statistics import median
 from typing import TYPE_CHECKING
 
-from enforcer.workflow.requests import self_test
-from tools.lab import ways
+from enforcer.daemon.requests.stages import self_test
 from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.ends import GATE_DOWN, KEEPER, KEEPER_KILLED
-from tools.lab.vm import CommandFailed, Node
+from tools.lab.machines.vm import CommandFailed, Node
+from tools.lab.uses import ways
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -132,8 +132,8 @@ result = [int(first) - began, int(kib)]
 _READS = """
 import asyncio, sys, time
 sys.path.insert(0, checkout)
-from enforcer.cluster.etcd.api import Etcd, get
-from enforcer.cluster.etcd.client import EtcdClient
+from enforcer.stores.etcd.connection.api import Etcd, get
+from enforcer.stores.etcd.connection.client import EtcdClient
 
 async def reads():
     client, took = EtcdClient(urls), []

@@ -12,9 +12,10 @@ from statistics import median
 
 from tools.bench import figures
 from tools.bench.figures import Figure
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import CHECKOUT, Cluster
-from tools.lab.vm import CommandFailed, Node, Spawned
+from tools.lab.machines.vm import CommandFailed, Node, Spawned
+from tools.lab.uses import ways
 
 NAME = "the floor"
 PARTS = ("verdict", "refusal")

@@ -23,22 +23,22 @@ from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from enforcer.cluster.etcd.api import Etcd, delete, get_prefix, if_unwritten_since, put
-from enforcer.cluster.etcd.client import EtcdClient
+from enforcer.daemon.requests.stages import self_test
 from enforcer.kernel import abi, program
 from enforcer.kernel.events import EventStream, KernelEvent
 from enforcer.kernel.tables import Tables
 from enforcer.kernel.upcall import UpcallServer
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage import dmtable
-from enforcer.storage._commands.sending import scsi_in
 from enforcer.storage.caches import BLKFLSBUF
+from enforcer.storage.commands.sending import scsi_in
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.lvm import label
-from enforcer.storage.vetoes.look import HEAD_BYTES
-from enforcer.storage.vetoes.medium import Disk
-from enforcer.storage.vetoes.reservation import PersistentReserveIn
-from enforcer.workflow.requests import self_test
+from enforcer.storage.marks.look import HEAD_BYTES
+from enforcer.storage.marks.medium import Disk
+from enforcer.storage.marks.reservation import PersistentReserveIn
+from enforcer.stores.etcd.connection.api import Etcd, delete, get_prefix, if_unwritten_since, put
+from enforcer.stores.etcd.connection.client import EtcdClient
 
 PINS, RUN = Path("/sys/fs/bpf/enforcer"), Path("/run/enforcer")
 BUDGET_S = 10

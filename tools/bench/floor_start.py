@@ -17,11 +17,11 @@ sys.modules["ssl"] = None  # type: ignore[assignment]  # the lab's etcd speaks n
 import asyncio
 from pathlib import Path
 
-from enforcer.cluster.etcd.api import Etcd, get, put
-from enforcer.cluster.etcd.client import EtcdClient
 from enforcer.kernel import abi
 from enforcer.kernel.tables import open_pinned
-from enforcer.model.clock import boot_ns
+from enforcer.stores.etcd.connection.api import Etcd, get, put
+from enforcer.stores.etcd.connection.client import EtcdClient
+from enforcer.util.clock import boot_ns
 
 PINS, RUN = Path("/sys/fs/bpf/enforcer"), Path("/run/enforcer")
 SESSION = "/floor-session"
@@ -42,7 +42,7 @@ async def keeper(etcd: Etcd) -> None:
 
 async def daemon(etcd: Etcd) -> None:
     """Say READY when the gate could ask, and the store has answered. The gate stays pinned, and refuses nothing."""
-    from enforcer.daemon.notify import notify
+    from enforcer.daemon.base.notify import notify
     from enforcer.kernel import program
     from enforcer.kernel.upcall import UpcallServer
 

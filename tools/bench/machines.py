@@ -6,12 +6,12 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 
-from tools.bench import _many_luns, figures, floor, path_length, peer, reserved
+from tools.bench import figures, floor, many_luns, path_length, peer, reserved
 from tools.bench.figures import Figure
 from tools.lab.cluster import Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.san.many_luns import ManyLuns
 from tools.lab.san.reserved import ReservedSan
-from tools.lab.vm import Node
 from tools.scaling import volumes
 
 ON_PAIR = (*floor.PARTS, "mount", "memory", "tmpfs", "start", "idle")
@@ -139,4 +139,4 @@ class Run:
     def _luns(self) -> list[Figure]:
         san = ManyLuns(self._series)
         with self._lab(san):
-            return _many_luns.measure(san, self._plugs, _say)
+            return many_luns.measure(san, self._plugs, _say)

@@ -15,10 +15,10 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 
-from enforcer.daemon.loop import Loop
-from enforcer.model.resource import DevNum
+from enforcer.daemon.base.loop import Loop
+from enforcer.model.disks.resource import DevNum
 from tools.bench.figures import Figure
-from tools.lab.etcd import EtcdServer
+from tools.lab.servers.etcd import EtcdServer
 from tools.rig.gate import AskingGate
 from tools.rig.group import map_of
 from tools.scaling import first_uses

@@ -17,10 +17,10 @@ from statistics import median
 from typing import NamedTuple
 
 from tools.bench.figures import Figure, calls, interval
-from tools.lab import ways
-from tools.lab.images import CHECKOUT
 from tools.lab.lab import Lab
-from tools.lab.vm import CommandFailed, Node
+from tools.lab.machines.images import CHECKOUT
+from tools.lab.machines.vm import CommandFailed, Node
+from tools.lab.uses import ways
 from tools.packaging import bpf
 
 COUNTING = "tcg,thread=single"  # -icount wants it

@@ -14,11 +14,11 @@ from statistics import median
 
 from tools.bench import figures
 from tools.bench.figures import Figure
-from tools.lab import lvm
 from tools.lab.cluster import WWN, Cluster
-from tools.lab.disk import SharedDisk
-from tools.lab.vm import Node
-from tools.lab.volumes import Group
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.vm import Node
+from tools.lab.uses import lvm
+from tools.lab.uses.volumes import Group
 from tools.scaling import volumes
 
 NAME = "lvmlockd with sanlock"

@@ -12,11 +12,11 @@ from statistics import median
 
 from tools.bench.figures import Figure
 from tools.lab import pace
+from tools.lab.machines.vm import CommandFailed, Node
 from tools.lab.san.array import Volume
 from tools.lab.san.initiator import Initiator
 from tools.lab.san.reserved import ReservedSan
 from tools.lab.san.stacks import Layer, Stack
-from tools.lab.vm import CommandFailed, Node
 
 RUNS = 10
 USUAL_TTL_S, ALLOWED_S = 10, 5  # a takeover should take no longer than their sum

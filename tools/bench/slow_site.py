@@ -14,14 +14,14 @@ from pathlib import Path
 from typing import Any
 
 from enforcer.kernel import abi
-from enforcer.model.resource import DevNum
-from enforcer.storage._commands.sending import SgIo
+from enforcer.model.disks.resource import DevNum
+from enforcer.storage.commands.sending import SgIo
 from tools.bench import like_lvmlockd
 from tools.lab import process
-from tools.lab.etcd import EtcdServer
 from tools.lab.kubernetes.control_plane import ControlPlane
-from tools.lab.sanlock import SanlockHosts
-from tools.lab.slow_disk import SlowDisk, slow_disk
+from tools.lab.machines.slow_disk import SlowDisk, slow_disk
+from tools.lab.servers.etcd import EtcdServer
+from tools.lab.servers.sanlock import SanlockHosts
 from tools.rig.disks import SECTOR, Disks
 from tools.rig.gate import AskingGate
 from tools.scaling import first_uses, joining

@@ -20,8 +20,8 @@ from tools.chaos.reserve import plan as reserve_plan
 from tools.chaos.reserve import session as reserve_session
 from tools.chaos.san import plan as san_plan
 from tools.chaos.san import session as san_session
+from tools.lab.machines.vm import LostVM
 from tools.lab.san.record import RecordError
-from tools.lab.vm import LostVM
 
 STEPS = len(cells(FAULTS))
 _MOST_BUSY = 256  # they go before everything else on the host, so a slip of the finger would lock its user out

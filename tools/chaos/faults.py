@@ -11,8 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from tools.lab.cluster import Cluster
-from tools.lab.etcd import EtcdServer
-from tools.lab.vm import Node
+from tools.lab.machines.vm import Node
+from tools.lab.servers.etcd import EtcdServer
 
 DAEMON = "$(cat /run/enforcer/enforcerd.lock)"
 KEEPER = "$(pgrep -f '[e]nforcer.keeper.main')"

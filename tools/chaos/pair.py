@@ -17,11 +17,12 @@ from tools.chaos.busy import busy_processes
 from tools.chaos.san.plan import dealt
 from tools.chaos.san.runner import NotLive
 from tools.chaos.uses import STAMP
-from tools.lab import pace, ways
+from tools.lab import pace
+from tools.lab.machines.vm import CommandFailed, GuestError
 from tools.lab.san import fabric
 from tools.lab.san.initiator import Initiator
 from tools.lab.san.pair import Pair
-from tools.lab.vm import CommandFailed, GuestError
+from tools.lab.uses import ways
 
 STALLS = ("freeze-array", "hold-commands")
 FAULTS = {**dict.fromkeys(STALLS, 3), "lose-path": 3, "kill-enforcerd": 2, "move": 2, "pause-holder": 2}

@@ -17,10 +17,11 @@ from tools.chaos.busy import busy_processes
 from tools.chaos.faults import ACTS, Scene
 from tools.chaos.plan import Use
 from tools.chaos.runner import MORE_DISKS, TTL_S
-from tools.lab import names, pace, ways
-from tools.lab.backups import WAYS, Backup
+from tools.lab import names, pace
 from tools.lab.cluster import Cluster
-from tools.lab.vm import CommandFailed, Node
+from tools.lab.machines.vm import CommandFailed, Node
+from tools.lab.servers.backups import WAYS, Backup
+from tools.lab.uses import ways
 
 CLONE = "clone"
 AWAY = ("nobody", "rival", "holder")  # if both were away, nobody could know

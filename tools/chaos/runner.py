@@ -20,10 +20,11 @@ from tools.chaos import uses
 from tools.chaos.faults import ACTS, Scene
 from tools.chaos.plan import Hold, LeaseState, Step, Use
 from tools.chaos.uses import Missed, Passed, Standing, User
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import Cluster, grants
-from tools.lab.disk import SharedDisk
-from tools.lab.vm import CommandFailed, Node
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.vm import CommandFailed, Node
+from tools.lab.uses import ways
 
 TTL_S, RENEW_S = 10, 2.0
 CHECK_EVERY = 15  # steps

@@ -16,7 +16,7 @@ from tools.chaos.runner import JOBS, MORE_DISKS, POLICY, TTL_S, Runner
 from tools.chaos.uses import JOB
 from tools.chaos.watch import Watch
 from tools.lab.cluster import Cluster
-from tools.lab.vm import CommandFailed, GuestError
+from tools.lab.machines.vm import CommandFailed, GuestError
 
 RES = "/enforcer/lab/res/"
 

@@ -14,8 +14,8 @@ from typing import Any
 from enforcer.model.deadlines import RENEWALS, margin_s
 from tools.chaos.plan import Use
 from tools.lab.cluster import Cluster
-from tools.lab.disk import SharedDisk
-from tools.lab.vm import Node, Spawned
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.vm import Node, Spawned
 
 STAMP = "/run/stamp"
 PERIOD_MS = 150

@@ -16,9 +16,9 @@ from dataclasses import dataclass, field
 
 from tools.lab import pace
 from tools.lab.ends import DAEMON_KILLED
+from tools.lab.machines.vm import LostVM, Node
 from tools.lab.story import NotAsTold
-from tools.lab.vm import LostVM, Node
-from tools.lab.volumes import Group, Marks, Place, touches
+from tools.lab.uses.volumes import Group, Marks, Place, touches
 
 KINDS = ("create", "extend", "remove", "rename", "snapshot", "move", "mount", "write", "umount")
 FAULTS = ("daemon", "store", "node")

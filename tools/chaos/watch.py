@@ -19,8 +19,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from tools.chaos.history import Change, Clock
-from tools.lab.etcd import EtcdServer, Member
-from tools.lab.vm import CommandFailed
+from tools.lab.machines.vm import CommandFailed
+from tools.lab.servers.etcd import EtcdServer, Member
 
 BEAT = "/chaos/beat"
 BEAT_EVERY_S = 0.15

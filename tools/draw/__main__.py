@@ -20,14 +20,15 @@ from pathlib import Path
 from rich.console import Console
 from rich.terminal_theme import MONOKAI
 
-from enforcer._control_client import Client
-from enforcer.audit import reader, tell
-from enforcer.audit.reading import Reading
+from enforcer.audit import tell
+from enforcer.audit.read import reader
+from enforcer.audit.read.reading import Reading
 from enforcer.cli.arguments import parser
-from enforcer.cli.output import Output
-from enforcer.cli.render import cell
 from enforcer.cli.viewer.now import Looks
 from enforcer.cli.viewer.top_screen import Screen
+from enforcer.cli.views.render import cell
+from enforcer.frontend.control_client import Client
+from enforcer.frontend.output import Output
 from tools.lab import browser
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
@@ -60,7 +61,7 @@ class Picture(Output):
         self.draw(cell(f"{prompt}enforcer {command}", "bold"))
         options = parser().parse_args([*command.split(), "--no-pager", *(f"--file={log}" for log in logs)])
         options.socket = DAY / "no-daemon"  # a picture shows the logs alone
-        importlib.import_module(f"enforcer.cli.verbs.{options.verb}").run(options, self)
+        importlib.import_module(f"enforcer.cli.commands.{options.verb}").run(options, self)
 
     def save(self, file: Path) -> None:
         """As SVG."""

@@ -9,9 +9,9 @@ from __future__ import annotations
 import sys
 import time
 
-from tools.lab.disk import SharedDisk
 from tools.lab.lab import Lab
-from tools.lab.vm import LostVM, Node
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.vm import LostVM, Node
 
 MODULES = ("ext4", "xfs", "btrfs", "loop", "dm_mod", "fuse")
 

@@ -21,14 +21,16 @@ from types import TracebackType
 from typing import Any, Self
 
 from enforcer.model.places import CONTROL_SOCKET
-from tools.lab import clock, pace, ways
-from tools.lab.disk import Made, SharedDisk
-from tools.lab.images import CHECKOUT as CHECKOUT
-from tools.lab.images import digest
+from tools.lab import pace
 from tools.lab.lab import Lab
+from tools.lab.machines import clock
+from tools.lab.machines.disk import Made, SharedDisk
+from tools.lab.machines.images import CHECKOUT as CHECKOUT
+from tools.lab.machines.images import digest
+from tools.lab.machines.saved import WHOLE, SavedState, StateError, alone
+from tools.lab.machines.vm import CommandFailed, GuestError, LostVM, Node, Spawned
 from tools.lab.restarts import STARTS, Restarts
-from tools.lab.saved import WHOLE, SavedState, StateError, alone
-from tools.lab.vm import CommandFailed, GuestError, LostVM, Node, Spawned
+from tools.lab.uses import ways
 
 WWN = 0x5000C50015EA71AC
 NAME = f"wwn-0x{WWN:016x}"

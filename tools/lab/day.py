@@ -14,8 +14,8 @@ from pathlib import Path
 
 from tools.lab import pace
 from tools.lab.cluster import CHECKOUT, Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
 
 DAY = CHECKOUT / "docs/day"
 LOG = "/var/log/enforcer/audit.jsonl"

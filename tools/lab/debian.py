@@ -29,13 +29,14 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from tools.lab import images, initramfs, kernels, kvm, pace, prerequisites
-from tools.lab.disk import SharedDisk
-from tools.lab.images import CHECKOUT, ImageError, digest, forget, hold
+from tools.lab import kernels, pace, prerequisites
 from tools.lab.kernels import Kernel
 from tools.lab.lab import Lab
-from tools.lab.network import Network
-from tools.lab.vm import Node
+from tools.lab.machines import images, initramfs, kvm
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.images import CHECKOUT, ImageError, digest, forget, hold
+from tools.lab.machines.network import Network
+from tools.lab.machines.vm import Node
 
 RELEASES = {"trixie": "3.13", "bookworm": "3.11"}  # and their Python
 # What an administrator's machine has beside the packages that dpkg calls essential.
@@ -223,7 +224,7 @@ def first_files(kernel: Kernel) -> dict[str, tuple[int, bytes]]:
             f"m/{name}": (0o100644, initramfs.plain_module(kernel.modules / path))
             for name, path in zip(names, order, strict=True)
         },
-        "run/lab/agent.py": (0o100644, (CHECKOUT / "tools/lab/agent.py").read_bytes()),
+        "run/lab/agent.py": (0o100644, (CHECKOUT / "tools/lab/machines/agent.py").read_bytes()),
         f"{UNITS}/lab-agent.service": (0o100644, AGENT.encode()),
         f"{wanted}/lab-agent.service": (0o120777, b"../lab-agent.service"),
         f"{coldplug}/lab.conf": (0o100644, COLDPLUG.encode()),

@@ -21,7 +21,7 @@ from pathlib import Path
 
 from tools.lab import kernels
 from tools.lab.debian import RELEASES
-from tools.lab.images import ImageError, digest, hold
+from tools.lab.machines.images import ImageError, digest, hold
 
 CLUSTER = ("corosync", "pacemaker", "pacemaker-cli-utils", "resource-agents")
 BASIC = ("?essential", "e2fsprogs", "iproute2", "kmod", "mount", "procps", "psmisc", "python3", "tzdata")

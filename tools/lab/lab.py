@@ -19,14 +19,15 @@ from pathlib import Path
 from types import TracebackType
 from typing import IO
 
-from tools.lab import images, initramfs, network, ways
-from tools.lab.disk import SharedDisk
-from tools.lab.etcd import EtcdServer
 from tools.lab.kernels import Kernel, newest
-from tools.lab.kvm import TCG, accelerator
-from tools.lab.network import Network
-from tools.lab.saved import SavedState
-from tools.lab.vm import Node
+from tools.lab.machines import images, initramfs, network
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.kvm import TCG, accelerator
+from tools.lab.machines.network import Network
+from tools.lab.machines.saved import SavedState
+from tools.lab.machines.vm import Node
+from tools.lab.servers.etcd import EtcdServer
+from tools.lab.uses import ways
 
 
 class Lab:

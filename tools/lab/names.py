@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from tools.lab.cluster import BOOTS, Cluster
-from tools.lab.vm import Node
+from tools.lab.machines.vm import Node
 
 STOP_KEEPER = "kill $(pgrep -f '[e]nforcer.keeper.main'); flock /run/enforcer/keeper.lock true"
 

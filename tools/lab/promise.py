@@ -7,7 +7,7 @@ import time
 
 from tools.lab import pace
 from tools.lab.cluster import Cluster
-from tools.lab.vm import CommandFailed, Node
+from tools.lab.machines.vm import CommandFailed, Node
 
 CUT = '[lost]\nhypervisor_pauses = "no"\ncut = "6s"\n'
 

@@ -10,7 +10,7 @@ import re
 from collections import Counter
 from collections.abc import Iterable
 
-from tools.lab.vm import Node
+from tools.lab.machines.vm import Node
 
 STARTS = "/run/starts"  # a line for each start in this boot: the program, and its pid
 _SECOND = re.compile(r"another \S+ is running")

@@ -13,10 +13,11 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import Cluster
-from tools.lab.vm import CommandFailed, GuestError, LostVM, Node, Result
-from tools.lab.ways import Way
+from tools.lab.machines.vm import CommandFailed, GuestError, LostVM, Node, Result
+from tools.lab.uses import ways
+from tools.lab.uses.ways import Way
 
 Record = dict[str, Any]
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tools.lab import kernels
 from tools.lab.debian_programs import this_machine
-from tools.lab.images import digest
+from tools.lab.machines.images import digest
 
 
 def unpacked(*packages: str, release: str = "") -> Path:

@@ -11,11 +11,11 @@ import tempfile
 from pathlib import Path
 
 from tools.lab.cluster import Cluster
-from tools.lab.images import CHECKOUT
-from tools.lab.vm import Node
+from tools.lab.machines.images import CHECKOUT
+from tools.lab.machines.vm import Node
 from tools.packaging import bpf
 
-RELEASED = CHECKOUT / "tests/unit/released/samples"
+RELEASED = CHECKOUT / "tests/compat/samples"
 _DAEMON = f"{sys.executable} -m enforcer.daemon.main"
 
 

@@ -2,8 +2,8 @@
 """The daemon between its pure functions: what it knows at which moment, and in which order it does what they say.
 
 ``Node.doing`` is where it stands: close, look: on the way to giving back; put, delete: it waits for the store. What
-follows from an event ``model/lifecycle.py`` decides; what a mode covers ``workflow/leasing/sharing.py``; what a release
-may delete ``cluster/claims.py``.
+follows from an event ``model/lifecycle.py`` decides; what a mode covers ``daemon/leases/grant/sharing.py``; what a
+release may delete ``stores/claims.py``.
 """
 
 from __future__ import annotations
@@ -11,9 +11,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import cache
 
-from enforcer.cluster.claims import under_token
+from enforcer.daemon.leases.grant.sharing import covers
+from enforcer.daemon.leases.holdings import mode_known
+from enforcer.daemon.usage.proofs import InUse, is_enough
 from enforcer.kernel.abi import GuardState as Entry
 from enforcer.model.clean_release import Release
+from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import Lease
 from enforcer.model.lifecycle import (
     Action,
@@ -32,10 +35,7 @@ from enforcer.model.lifecycle import (
     is_idle,
     step,
 )
-from enforcer.model.resource import Mode
-from enforcer.workflow._evidence.proofs import InUse, is_enough
-from enforcer.workflow.leasing.holdings import mode_known
-from enforcer.workflow.leasing.sharing import covers
+from enforcer.stores.claims import under_token
 from tools.model.machines import Next, stop_ns
 from tools.model.state import NAMES, Answer, Message, Node, Paths, Scenario, Violation, World, holder
 from tools.model.store import AT_ONCE, noted, request, ruled, sent

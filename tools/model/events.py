@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from enforcer.daemon.leases.grant.sharing import covers
 from enforcer.model.lifecycle import Phase
-from enforcer.workflow.leasing.sharing import covers
 from tools.model.enforcerd import daemon, started
 from tools.model.machines import Next, caller, faults, keeper, tick
 from tools.model.state import NAMES, Grant, Node, Paths, Record, Scenario, Violation, World

@@ -13,9 +13,9 @@ from functools import cache
 from enforcer.kernel.abi import GuardFlag
 from enforcer.kernel.abi import GuardState as Entry
 from enforcer.kernel.decide import GuardDecision, GuardQuestion, decide
+from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import Guarantee
 from enforcer.model.lifecycle import State, allows_waiver
-from enforcer.model.resource import Mode
 from tools.model.state import (
     FIGURES,
     NAMES,

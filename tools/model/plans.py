@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Guarantee
-from enforcer.model.resource import Mode, ResourceId
 from tools.model.state import Scenario, World, forgotten, free, held, pathless, scanning, shared, unmounted
 
 WHOLE, PART = ResourceId("wwn-a"), ResourceId("wwn-a", ("p1",))

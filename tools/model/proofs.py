@@ -12,13 +12,13 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import NamedTuple
 
-from enforcer.cluster import rebuilding
-from enforcer.cluster.claims import Witness, judge
-from enforcer.cluster.etcd.epochs import Epoch, KnownCluster, Past, Sighting, compare, learnt
-from enforcer.cluster.etcd.joining import ROUND_S, Company, Word
-from enforcer.cluster.machine import Boot, on_this_machine
+from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Holder, Lease
-from enforcer.model.resource import Mode, ResourceId
+from enforcer.node.machine import Boot, on_this_machine
+from enforcer.stores import rebuilding
+from enforcer.stores.claims import Witness, judge
+from enforcer.stores.etcd.epochs import Epoch, KnownCluster, Past, Sighting, compare, learnt
+from enforcer.stores.etcd.joining import ROUND_S, Company, Word
 from tools.model.search import Explored, Found
 
 LUN, TTL_S, BUMP = ResourceId("wwn-a"), 30.0, 100

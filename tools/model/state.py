@@ -14,9 +14,9 @@ from typing import NamedTuple
 
 from enforcer.kernel.abi import GuardState as Entry
 from enforcer.model.deadlines import Deadlines
+from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import SELF_FENCING, Claim, Guarantee, Holder
 from enforcer.model.lifecycle import Phase, State, phase_at
-from enforcer.model.resource import Mode, ResourceId
 
 NAMES = ("node-1", "node-2")
 TICK_NS = 1_000_000_000

@@ -30,45 +30,40 @@ from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 
-from tools.mutants import (
-    _failover,
-    _terms,
-    beliefs,
-    chaos,
-    cluster,
-    cut,
+from tools.mutants import chaos, cluster, findings, lint, model, room, story, stress
+from tools.mutants.disks import (
     drivers,
-    findings,
-    giving_back,
-    gone,
     guests,
-    in_force,
-    kubernetes,
-    lint,
-    model,
-    modes,
     neighbours,
     opens,
     paths,
     pools,
-    proofs,
     reserved,
-    room,
     running,
     shared_block,
-    story,
-    stress,
-    usable,
     volumes,
 )
 from tools.mutants.fit import MutantError, broken, check, misfits
+from tools.mutants.leases import (
+    beliefs,
+    cut,
+    failover,
+    giving_back,
+    gone,
+    in_force,
+    kubernetes,
+    modes,
+    proofs,
+    terms,
+    usable,
+)
 from tools.mutants.row import Mutant, Suite
 from tools.packaging import bpf
 
 TABLES = (
     *(story, stress, opens, cut, modes, volumes, guests, paths, proofs, reserved, kubernetes, running, pools),
-    _failover,
-    _terms,
+    failover,
+    terms,
     beliefs,
     room,
     usable,

@@ -14,7 +14,7 @@ MUTANTS = (
     Mutant(
         "view-without-quorum",
         "A real cluster that has lost its quorum objects.",
-        "enforcer/cluster/manager/pacemaker_rules.py",
+        "enforcer/cluster/pacemaker/pacemaker_rules.py",
         "    if not _is_quorate(picture) and not _relies_on_fencing(picture):\n",
         "    if picture.votes.total == 0:\n",
         FAULT,
@@ -23,7 +23,7 @@ MUTANTS = (
     Mutant(
         "view-of-the-unclean",
         "A real node that is unclean and not fenced yet is objected to.",
-        "enforcer/cluster/manager/pacemaker_rules.py",
+        "enforcer/cluster/pacemaker/pacemaker_rules.py",
         "    lost = {m.name for m in state.members if m.unclean or (not m.online and m.expected_up)}\n",
         "    lost = set[str]()\n",
         FAULT,
@@ -32,7 +32,7 @@ MUTANTS = (
     Mutant(
         "view-looks-once",
         "A view that is asked again looks again.",
-        "enforcer/cluster/manager/pacemaker.py",
+        "enforcer/cluster/pacemaker/pacemaker.py",
         "        self._running, self._next = self._next, None  #",
         "        self._running = self._next  #",
         FAULT,
@@ -41,7 +41,7 @@ MUTANTS = (
     Mutant(
         "view-waits-for-ever",
         "A real Pacemaker that hangs is objected to in bounded time.",
-        "enforcer/cluster/manager/pacemaker.py",
+        "enforcer/cluster/pacemaker/pacemaker.py",
         "(program, *arguments), limit_s,",
         "(program, *arguments), 1e9,",
         FAULT,

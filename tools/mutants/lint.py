@@ -9,7 +9,7 @@ MUTANTS = (
     Mutant(
         "lint-ruff",
         "make lint finds what ruff finds.",
-        "enforcer/model/clock.py",
+        "enforcer/util/clock.py",
         "from __future__ import annotations\n",
         "from __future__ import annotations\n\nimport json\n",
         "ruff check",

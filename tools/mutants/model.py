@@ -24,7 +24,7 @@ MUTANTS = (
     Mutant(
         "takeover-ignores-the-guarantee",
         "Who promised nothing is not taken over by time.",
-        "enforcer/cluster/claims.py",
+        "enforcer/stores/claims.py",
         "            if guarantee in SELF_FENCING:\n",
         "            if guarantee is not Guarantee.RESERVATION:\n",
         MODEL,
@@ -32,7 +32,7 @@ MUTANTS = (
     Mutant(
         "taken-over-and-not-fenced",
         "Who was taken over by time gets no session in that boot any more.",
-        "enforcer/cluster/claims.py",
+        "enforcer/stores/claims.py",
         "        gone = (h.lease.holder for h in writers if h.liveness is Liveness.SILENT)\n",
         "        gone = iter(list[Holder]())\n",
         MODEL,
@@ -48,7 +48,7 @@ MUTANTS = (
     Mutant(
         "unanswered-release-trusted",
         "What a late release may still delete is written anew before it is permitted.",
-        "enforcer/cluster/claims.py",
+        "enforcer/stores/claims.py",
         "token is not None and all(sure.get(r) == token for r in self.wanted)",
         "token is not None",
         MODEL,
@@ -80,7 +80,7 @@ MUTANTS = (
     Mutant(
         "shared-and-exclusive",
         "What is shared and what is exclusive exclude each other.",
-        "enforcer/model/resource.py",
+        "enforcer/model/disks/resource.py",
         "return self is other and self is not Mode.EX",
         "return Mode.CW in (self, other) or (self is other and self is not Mode.EX)",
         MODEL,
@@ -96,7 +96,7 @@ MUTANTS = (
     Mutant(
         "exclusive-late-and-stale",
         "What was shared is exclusive only after its cached blocks went, however late the store's grant came.",
-        "enforcer/workflow/leasing/holdings.py",
+        "enforcer/daemon/leases/holdings.py",
         "    return before if before is not Mode.EX and not fresh else stored\n",
         "    return stored\n",
         MODEL,

@@ -6,7 +6,7 @@ from __future__ import annotations
 from tools.mutants.row import Mutant
 
 _STORY = "tests/simulation/test_runs.py::test_no_judge_complains_about_a_story"
-_PROMISES = "enforcer/workflow/leasing/promises.py"
+_PROMISES = "enforcer/daemon/leases/promises.py"
 
 MUTANTS = (
     Mutant(
@@ -28,7 +28,7 @@ MUTANTS = (
     Mutant(
         "no-late-write",
         "A boot that had no room is written down later.",
-        "enforcer/linux/late_writes.py",
+        "enforcer/linux/files/late_writes.py",
         "                self._start()\n",
         "",
         f"{_STORY}[crash-after-a-boot-with-a-full-var]",
@@ -36,7 +36,7 @@ MUTANTS = (
     Mutant(
         "no-reserve",
         "A boot is written down on a full filesystem.",
-        "enforcer/linux/atomic_file.py",
+        "enforcer/linux/files/atomic_file.py",
         "reserve.draw_on(path, replace)",
         "replace()",
         f"{_STORY}[crash-while-var-is-full]",

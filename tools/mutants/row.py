@@ -38,7 +38,7 @@ class Mutant:
         for suite in (Suite.VM, Suite.CHAOS, Suite.CLUSTER, Suite.MODEL, Suite.SIMULATION, Suite.STORES, Suite.UNIT):
             if self.test.startswith(f"tests/{suite}/"):
                 return suite
-        return Suite.LINT
+        return Suite.UNIT if self.test.startswith("tests/compat/") else Suite.LINT
 
 
 def steps(file: str, *tests: str) -> tuple[str, ...]:

@@ -49,7 +49,7 @@ STORY_MUTANTS = (
     Mutant(
         "stranded-taken-over",
         "The lease of a node that is gone, but not proven silent, is nobody else's.",
-        "enforcer/cluster/claims.py",
+        "enforcer/stores/claims.py",
         "held.liveness in (Liveness.FENCED, Liveness.REBOOTED, Liveness.SILENT)",
         "held.liveness is not Liveness.LIVE",
         TO_STRANDED[-1],
@@ -70,7 +70,7 @@ UNTOUCHED = (
     Mutant(
         "stranded-lun-taken-over",
         "A dirty journal that a dead node left on a whole LUN is not replayed by another one's mount.",
-        "enforcer/cluster/claims.py",
+        "enforcer/stores/claims.py",
         "    return held.liveness in (Liveness.FENCED, Liveness.REBOOTED, Liveness.SILENT)\n",
         "    return held.liveness is not Liveness.LIVE and not held.lease.resource.path\n",
         DIRTY,
@@ -90,7 +90,7 @@ PERMITTED_MUTANTS = (
     Mutant(
         "mount-kept",
         "The lease of a free device is given back after the last use.",
-        "enforcer/workflow/leasing/releases.py",
+        "enforcer/daemon/leases/release/releases.py",
         "permits=bool(held.permits) or ",
         'permits=bool(held.permits) or held.lease.facts.get("kind") == "mount" or ',
         f"{PERMITTED}::test_a_free_filesystem_mounts_at_the_first_try",
@@ -128,7 +128,7 @@ ERRNO = (
     Mutant(
         "errno-of-the-verdict",
         "mount(2) fails with the errno of the rule.",
-        "enforcer/workflow/requests/request.py",
+        "enforcer/daemon/requests/request.py",
         "self.decision.errno or errno.EBUSY",
         "errno.EBUSY",
         f"{REFUSED}::test_the_rules_errno_reaches_the_caller_through_both_apis",
@@ -160,7 +160,7 @@ ERRNO = (
     Mutant(
         "store-out-of-reach-permits",
         "A store out of reach refuses, and the record says so.",
-        "enforcer/cluster/etcd/store.py",
+        "enforcer/stores/etcd/store.py",
         "        except TimeoutError:\n"
         "            if self._joining is not None and self._joining.waits:\n"
         '                return Denied(Standing.UNKNOWN, self._joining.why, remedy="try again", joining=True)\n'
@@ -220,14 +220,14 @@ DEAD_MUTANTS = (
     Mutant(
         "refused-without-a-remedy",
         "A daemon that starts without its store refuses, and says why and what to do.",
-        "enforcer/cluster/etcd/store.py",
+        "enforcer/stores/etcd/store.py",
         '            return Denied(Standing.UNKNOWN, reason, remedy="enforcer doctor")\n'
         "        except EnforcerError as error:\n"
         "            return Denied.by(error)\n",
         "            return Denied(Standing.UNKNOWN, reason)\n"
         "        except EnforcerError as error:\n"
         "            return Denied(Standing.UNKNOWN, str(error))\n",
-        "tests/simulation/test_restarts.py::test_a_daemon_that_starts_without_its_store_says_so_and_refuses",
+        "tests/simulation/leases/test_restarts.py::test_a_daemon_that_starts_without_its_store_says_so_and_refuses",
     ),
     Mutant(
         "silence-lets-write",
@@ -272,7 +272,7 @@ DEAD_MUTANTS = (
     Mutant(
         "adopted-anew",
         "A restarted daemon takes its leases up again under the tokens that they had.",
-        "enforcer/cluster/etcd/store.py",
+        "enforcer/stores/etcd/store.py",
         "replace(s.lease, holder=self.holder)",
         "replace(s.lease, holder=self.holder, token=0)",
         f"{DEAD}::test_the_restarted_daemon_adopts_the_lease_with_its_token",
@@ -291,7 +291,7 @@ RACES_MUTANTS = (
     Mutant(
         "silent-node-forgotten",
         "A LUN that another node sees stays multi-attached when that node falls silent.",
-        "enforcer/daemon/rounds/neighbours.py",
+        "enforcer/daemon/reconcile/neighbours.py",
         "        if record.luns or record.policy_digest\n",
         "        if record.live and (record.luns or record.policy_digest)\n",
         f"{RACES}::test_a_lun_stays_multi_attached_when_the_other_node_falls_silent",

@@ -19,7 +19,7 @@ STORAGE_MUTANTS = (
     Mutant(
         "companion-overlooked",
         "The foreign member, journal or log alone is enough for a refusal.",
-        "enforcer/workflow/requests/resolver.py",
+        "enforcer/daemon/requests/stages/resolver.py",
         "problem=beside.problem, others=await self._devices.find(beside.devices))",
         "problem=beside.problem)",
         f"{SETS}::test_a_free_set_mounts_at_the_first_try_under_one_token",
@@ -53,7 +53,7 @@ STORAGE_MUTANTS = (
     Mutant(
         "refused-open-is-a-use",
         "A refused open is no use, and causes no conflict.",
-        "enforcer/workflow/disks/use_counts.py",
+        "enforcer/daemon/usage/counts.py",
         "used = counts.uses - counts.unpermitted",
         "used = counts.uses",
         f"{REOPEN}::test_refused_opens_are_no_use[200]",
@@ -61,7 +61,7 @@ STORAGE_MUTANTS = (
     Mutant(
         "gone-at-the-close",
         "A tool that closes a disk and has the kernel open it again keeps the lease.",
-        "enforcer/workflow/disks/use_counts.py",
+        "enforcer/daemon/usage/counts.py",
         "        if closed is None:\n",
         "        if True:\n",
         f"{REOPEN}::test_a_tool_that_opens_free_devices_again_is_never_refused",
@@ -70,7 +70,7 @@ STORAGE_MUTANTS = (
     Mutant(
         "turns-unread",
         "Who reads without a lease sees what the other node wrote.",
-        "enforcer/workflow/disks/freshness.py",
+        "enforcer/daemon/checks/caches.py",
         "        return found\n",
         "        return set()\n",
         f"{USES}::test_who_reads_without_a_lease_sees_what_the_other_node_wrote",
@@ -78,7 +78,7 @@ STORAGE_MUTANTS = (
     Mutant(
         "map-without-a-name",
         "A LUN is refused by every name that it has, that of its multipath map too.",
-        "enforcer/storage/identity.py",
+        "enforcer/storage/identity/resolve.py",
         "    if kind is Kind.MULTIPATH and len(below) > 1:\n",
         "    if kind is Kind.MULTIPATH:\n"
         '        return frozenset(), ""\n'
@@ -113,7 +113,7 @@ STORAGE_MUTANTS = (
     Mutant(
         "veto-off",
         "The mark of a node that asks nobody refuses both nodes, and the storage sees no write.",
-        "enforcer/workflow/leasing/disk_checks.py",
+        "enforcer/daemon/leases/grant/disk_checks.py",
         "looks = stale and not in_use",
         "looks = stale and in_use",
         "tests/vm/disks/test_vetoes.py::test_a_stranger_on_the_disk_is_refused_by_name",
@@ -124,7 +124,7 @@ OUTAGE_MUTANTS = (
     Mutant(
         "outage-takes-anew",
         "After an outage of the daemon the lease is re-adopted with the same token.",
-        "enforcer/cluster/etcd/store.py",
+        "enforcer/stores/etcd/store.py",
         "replace(s.lease, holder=self.holder)",
         "replace(s.lease, holder=self.holder, token=0)",
         f"{OUTAGES}::test_no_mount_is_disturbed_and_the_token_stays",
@@ -132,7 +132,7 @@ OUTAGE_MUTANTS = (
     Mutant(
         "signal-drops-the-request",
         "A waiter that a signal disturbs ends with the verdict: one request, one record.",
-        "enforcer/workflow/requests/pending.py",
+        "enforcer/daemon/judging/pending.py",
         "        self._start(self._watch_left(request, request.left_ns))\n",
         "        self._forget(request)\n",
         f"{SIGNALS}::test_a_disturbed_waiter_ends_with_the_verdict",
@@ -161,7 +161,7 @@ NAME_MUTANTS = (
     Mutant(
         "names-unescaped",
         "A hostile name reaches neither a terminal nor the log unescaped.",
-        "enforcer/model/escape.py",
+        "enforcer/util/escape.py",
         "    if len(text) <= limit and text.isprintable():\n",
         "    if len(text) <= limit:\n",
         f"{NAMES}::test_hostile_devices_and_lease_facts_are_shown_escaped_by_every_verb",
@@ -169,7 +169,7 @@ NAME_MUTANTS = (
     Mutant(
         "type-asked",
         "A thousand tmpfs mounts ask nobody.",
-        "enforcer/daemon/policies.py",
+        "enforcer/daemon/config/policies.py",
         "tables.fstype(name, abi.FsHandling(int(handling)))",
         'tables.fstype(name, abi.FsHandling.ASK if name == "tmpfs" else abi.FsHandling(int(handling)))',
         f"{FIGURES}::test_a_thousand_tmpfs_mounts_ask_nobody",
@@ -198,7 +198,7 @@ ETCD_MUTANTS = (
     Mutant(
         "lease-ends-with-the-session",
         "A lease's record outlives the session of its holder.",
-        "enforcer/cluster/etcd/store.py",
+        "enforcer/stores/etcd/store.py",
         "            ops = [*grant_ops(self._layout, ruling, promised, facts, since, base), *ended]\n",
         "            ops = [{k: {**v, 'lease': str(self._session().lease_id)} if k == 'request_put' else v\n"
         "                      for k, v in op.items()}\n"
@@ -218,7 +218,7 @@ ETCD_MUTANTS = (
     Mutant(
         "no-rotation-in-the-guest",
         "A leader that is lost costs no lease on a node, and a free LUN is mounted once there is another.",
-        "enforcer/cluster/etcd/client.py",
+        "enforcer/stores/etcd/connection/client.py",
         "                self._at, self._left_s = self._at + 1, clock()\n",
         "                pass\n",
         f"{ETCD}::test_a_lost_leader_costs_no_lease",

@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 
 from tools.lab.kernels import KernelError
-from tools.packaging import _rollout, bpf, deb, image, rpm, tree
+from tools.packaging import bpf, deb, image, rollout, rpm, tree
 
 
 def _deb(place: Path, into: Path) -> Path:
@@ -43,8 +43,8 @@ _KINDS: dict[str, Callable[[Path, Path], Path]] = {
     "wheel": partial(_by_hatchling, "wheel"),
     "sdist": partial(_by_hatchling, "sdist"),
     "image": image.build,
-    "chart": _rollout.chart,
-    "collection": _rollout.collection,
+    "chart": rollout.chart,
+    "collection": rollout.collection,
 }
 
 

@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from enforcer.linux.descriptors import memfd_create
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage import caches, read_only
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
-from enforcer.storage.vetoes.look import HEAD_BYTES
+from enforcer.storage.marks.look import HEAD_BYTES
 from tools.rig import HANG_S, labels
 from tools.rig.mapper import Mapper
 

@@ -11,12 +11,12 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any, cast
 
-from enforcer.daemon.gate import Answers, Gate
+from enforcer.daemon.judging.gate import Answers, Gate
 from enforcer.kernel import abi, events
-from enforcer.model.clock import boot_ns
-from enforcer.model.errors import EnforcerError
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from enforcer.policy.rules import Policy
+from enforcer.util.clock import boot_ns
+from enforcer.util.errors import EnforcerError
 from tools.rig import HANG_S
 from tools.rig.tables import DictTable, DictTables
 

@@ -3,8 +3,8 @@
 
 from __future__ import annotations
 
-from enforcer.model.extents import Extents
-from enforcer.model.resource import DevNum, ResourceId
+from enforcer.model.disks.extents import Extents
+from enforcer.model.disks.resource import DevNum, ResourceId
 from tools.rig import many_luns
 from tools.rig.disks import Disks
 from tools.rig.labels import EXTENT, FIRST, lvm_head, volume_names

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import NamedTuple
 from uuid import UUID
 
-from enforcer.model.resource import DevNum
-from enforcer.storage.identity import Identities
+from enforcer.model.disks.resource import DevNum
+from enforcer.storage.identity.resolve import Identities
 
 VG = "V" * 32
 

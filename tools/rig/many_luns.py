@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from tools.rig.machine import Machine, Mount, naa, page83
 
 MAJOR = 240  # for local use (Documentation/admin-guide/devices.txt)

@@ -9,10 +9,10 @@ import struct
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage import dmtable
 from enforcer.storage.disk_access import OpenDisk
-from enforcer.storage.superblocks import decode_dev
+from enforcer.storage.filesystems.superblocks import decode_dev
 
 _HEADER = struct.Struct("=3I3Ii3IQ128s129s7x")  # struct dm_ioctl
 _SPEC = struct.Struct("=QQiI16s")  # struct dm_target_spec

@@ -6,7 +6,7 @@ from __future__ import annotations
 import contextlib
 import os
 
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage.uevents import Uevent, UeventSocket
 
 

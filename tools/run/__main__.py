@@ -24,8 +24,8 @@ from pathlib import Path
 from enforcer.cli.main import main as enforcer
 from enforcer.kernel import prerequisites
 from enforcer.kernel.prerequisites import Prerequisite
-from enforcer.model.errors import EnforcerError, Exit
 from enforcer.settings import Settings
+from enforcer.util.errors import EnforcerError, Exit
 from tools.lab import prerequisites as packages
 
 ROOT = Path(__file__).resolve().parents[2]

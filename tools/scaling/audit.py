@@ -17,14 +17,14 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-from enforcer.audit.following import follow
-from enforcer.audit.reader import ALL
-from enforcer.audit.reading import Reading
+from enforcer.audit.read.following import follow
+from enforcer.audit.read.reader import ALL
+from enforcer.audit.read.reading import Reading
 from enforcer.audit.record import Origin, build, event_id, stamp
 from enforcer.cli.main import main
-from enforcer.model.escape import to_json
+from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict
-from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
+from enforcer.util.escape import to_json
 from tools.scaling.curve import Curve, measured
 
 SIZES: Final = (1_000, 10_000, 100_000)

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Final
 
 from enforcer.audit.record import event_id, stamp
-from enforcer.model.escape import to_json
+from enforcer.util.escape import to_json
 from tools.scaling import views
 
 HERE: Final = Path(__file__).resolve().parents[2]

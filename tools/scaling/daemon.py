@@ -19,17 +19,17 @@ from statistics import median
 from typing import Any
 
 from enforcer import settings
-from enforcer.cluster.identity import holder
-from enforcer.cluster.sqlite_store import SqliteStore
 from enforcer.daemon.assembly import Parts, put_together
-from enforcer.daemon.core import Start
+from enforcer.daemon.base.tasks import Tasks
+from enforcer.daemon.base.workers import Workers
 from enforcer.daemon.service import kept_for_good
-from enforcer.daemon.tasks import Tasks
-from enforcer.daemon.workers import Workers
+from enforcer.daemon.wiring.core import Start
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardState
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted
-from enforcer.model.resource import ResourceId
+from enforcer.node.identity import holder
+from enforcer.stores.sqlite import SqliteStore
 from tools.rig import many_luns
 from tools.rig.disks import Disks
 from tools.rig.gate import FakeGate

@@ -14,10 +14,10 @@ from statistics import median
 from typing import NamedTuple
 
 from tools.lab import pace
+from tools.lab.machines.vm import Node
 from tools.lab.san.cluster import San
 from tools.lab.san.fabric import ISCSI
 from tools.lab.san.stacks import Layer, Stack
-from tools.lab.vm import Node
 
 LUNS, ROUNDS = 100, 25
 SETTLE_S = 30  # udev, multipathd and the daemon have taken in a change of all LUNs by then

@@ -26,25 +26,25 @@ from typing import Any, TypeVar, cast
 from unittest import mock
 
 from enforcer import settings
-from enforcer.cluster.etcd.http1 import Connection
-from enforcer.cluster.etcd.store import EtcdStore
-from enforcer.cluster.sanlock import area
-from enforcer.cluster.sanlock.store import SanlockStore
 from enforcer.daemon.assembly import put_together
-from enforcer.daemon.core import Start
-from enforcer.daemon.loop import Loop
-from enforcer.daemon.tasks import Tasks
+from enforcer.daemon.base.loop import Loop
+from enforcer.daemon.base.tasks import Tasks
+from enforcer.daemon.leases.grant import peer_uses
+from enforcer.daemon.wiring.core import Start
 from enforcer.kernel import abi
-from enforcer.lost.files import Beat, read_promises, write_beat
 from enforcer.model.clean_release import CleanRelease
-from enforcer.model.clock import boot_ns
+from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.model.lease import Claim, Granted
-from enforcer.model.resource import DevNum, ResourceId
-from enforcer.workflow.leasing import _peer_uses
-from tools.lab.etcd import EtcdServer
+from enforcer.node.files import Beat, read_promises, write_beat
+from enforcer.stores.etcd.store import EtcdStore
+from enforcer.stores.http.http1 import Connection
+from enforcer.stores.sanlock import area
+from enforcer.stores.sanlock.store import SanlockStore
+from enforcer.util.clock import boot_ns
 from tools.lab.kubernetes.control_plane import ControlPlane
 from tools.lab.kubernetes.programs import NoKubernetes
-from tools.lab.sanlock import SanlockHosts
+from tools.lab.servers.etcd import EtcdServer
+from tools.lab.servers.sanlock import SanlockHosts
 from tools.rig import many_luns
 from tools.rig.disks import Disks
 from tools.rig.gate import AskingGate
@@ -168,7 +168,7 @@ class _CountingLoop(Loop):
         """No timer is due within, unless that takes so long that something must hang."""
         self._stopped_s = time.monotonic()
         try:
-            with mock.patch.object(_peer_uses, "CURRENT_S", WITHIN_S):  # the last round ages by the boot clock
+            with mock.patch.object(peer_uses, "CURRENT_S", WITHIN_S):  # the last round ages by the boot clock
                 yield
         finally:
             self._stopped_s = -math.inf

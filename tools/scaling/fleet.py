@@ -25,10 +25,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from statistics import median
 
-from enforcer.cluster.etcd.api import Etcd, get, get_prefix, put
-from enforcer.cluster.etcd.records import Layout
-from enforcer.daemon.rounds.reconcile import EVERY_S
-from tools.lab.etcd import EtcdError, EtcdServer
+from enforcer.daemon.reconcile.reconcile import EVERY_S
+from enforcer.stores.etcd.connection.api import Etcd, get, get_prefix, put
+from enforcer.stores.etcd.records import Layout
+from tools.lab.servers.etcd import EtcdError, EtcdServer
 from tools.rig import many_luns
 from tools.scaling.curve import Curve
 from tools.scaling.fleet_node import WITHIN_S, Member, Site, daemon_of

@@ -10,32 +10,32 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
 
-from enforcer.cluster.etcd.session import EtcdSession
-from enforcer.cluster.etcd.store import EtcdStore
-from enforcer.cluster.kubernetes.session import KubernetesSession
-from enforcer.cluster.kubernetes.store import KubernetesStore
 from enforcer.cluster.view import NoCluster
+from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.health.coverage import Coverage
 from enforcer.daemon.health.report import Report
-from enforcer.daemon.rounds.covered_uses import CoveredUses
-from enforcer.daemon.rounds.neighbours import Neighbours
-from enforcer.daemon.rounds.reconcile import Reconciler
+from enforcer.daemon.leases.conflicts import Conflicts
+from enforcer.daemon.leases.lease_client import LeaseClient
+from enforcer.daemon.leases.leases import Leases
+from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.reconcile.covered_uses import CoveredUses
+from enforcer.daemon.reconcile.neighbours import Neighbours
+from enforcer.daemon.reconcile.reconcile import Reconciler
+from enforcer.daemon.requests.stages.consent import Consent
+from enforcer.daemon.reservations.lease_reservations import Reservations
+from enforcer.daemon.usage.counts import Uses
+from enforcer.daemon.usage.uncounted_uses import UncountedUses
+from enforcer.model.disks.resource import ResourceId, UseKind
 from enforcer.model.lease import Claim, Granted, Holder
-from enforcer.model.resource import ResourceId, UseKind
 from enforcer.policy.rules import Defaults, Match, Policy, Rule, RuleMode
-from enforcer.storage.identity import Identities
-from enforcer.storage.system import SystemDevices
-from enforcer.workflow.current_policy import CurrentPolicy
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.reserved_luns import ReservedLuns
-from enforcer.workflow.disks.use_counts import Uses
-from enforcer.workflow.leasing.conflicts import Conflicts
-from enforcer.workflow.leasing.lease_client import LeaseClient
-from enforcer.workflow.leasing.leases import Leases
-from enforcer.workflow.leasing.store_state import StoreState
-from enforcer.workflow.leasing.uncounted_uses import UncountedUses
-from enforcer.workflow.requests.consent import Consent
-from enforcer.workflow.reservations.lease_reservations import Reservations
+from enforcer.storage.identity.resolve import Identities
+from enforcer.storage.identity.system import SystemDevices
+from enforcer.stores.etcd.session import EtcdSession
+from enforcer.stores.etcd.store import EtcdStore
+from enforcer.stores.kubernetes.session import KubernetesSession
+from enforcer.stores.kubernetes.store import KubernetesStore
 from tools.rig.disks import Disks
 from tools.rig.tables import DictTables
 from tools.scaling.traffic import CountingClient

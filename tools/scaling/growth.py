@@ -21,14 +21,14 @@ from unittest import mock
 from enforcer import settings
 from enforcer.cli.main import main
 from enforcer.daemon.assembly import put_together
-from enforcer.daemon.core import Start
-from enforcer.daemon.rounds.reconcile import Reconciler
+from enforcer.daemon.base.tasks import Tasks
+from enforcer.daemon.reconcile.reconcile import Reconciler
 from enforcer.daemon.standby.readiness import Readiness
-from enforcer.daemon.tasks import Tasks
+from enforcer.daemon.wiring.core import Start
 from enforcer.kernel.abi import GuardState
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted
-from enforcer.model.resource import ResourceId
-from tools.lab.etcd import EtcdServer
+from tools.lab.servers.etcd import EtcdServer
 from tools.rig import many_luns
 from tools.rig.disks import Disks
 from tools.rig.gate import AskingGate

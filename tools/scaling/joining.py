@@ -12,24 +12,24 @@ from pathlib import Path
 from typing import NamedTuple, cast
 from unittest import mock
 
-from enforcer.cluster.etcd import joining
-from enforcer.cluster.etcd.client import EtcdClient
-from enforcer.cluster.etcd.session import EtcdSession
-from enforcer.cluster.etcd.store import EtcdStore
-from enforcer.cluster.identity import holder, write_session
-from enforcer.cluster.kubernetes.api import Api
-from enforcer.cluster.kubernetes.session import KubernetesSession
-from enforcer.cluster.kubernetes.standing import Standing
-from enforcer.cluster.kubernetes.store import KubernetesStore
-from enforcer.cluster.sanlock import area, initialise
-from enforcer.cluster.sanlock import store as sanlock_store
-from enforcer.cluster.sanlock.client import SanlockDaemon, Space
-from enforcer.cluster.sanlock.store import SanlockStore
 from enforcer.model.guarantee import Tiers
 from enforcer.model.lease import Holder
+from enforcer.node.identity import holder, write_session
 from enforcer.settings import Store, StoreKind
+from enforcer.stores.etcd import joining
+from enforcer.stores.etcd.connection.client import EtcdClient
+from enforcer.stores.etcd.session import EtcdSession
+from enforcer.stores.etcd.store import EtcdStore
+from enforcer.stores.kubernetes.connection.api import Api
+from enforcer.stores.kubernetes.nodes.standing import Standing
+from enforcer.stores.kubernetes.session import KubernetesSession
+from enforcer.stores.kubernetes.store import KubernetesStore
+from enforcer.stores.sanlock import area, initialise
+from enforcer.stores.sanlock import store as sanlock_store
+from enforcer.stores.sanlock.client import SanlockDaemon, Space
+from enforcer.stores.sanlock.store import SanlockStore
 from tools.lab.kubernetes.control_plane import ControlPlane
-from tools.lab.sanlock import SanlockHosts, create
+from tools.lab.servers.sanlock import SanlockHosts, create
 
 Server = str | SanlockHosts | ControlPlane  # a text is the URL of an etcd
 TTL_S = 600  # nobody renews a session here

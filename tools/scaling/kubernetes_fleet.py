@@ -20,13 +20,13 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from enforcer.cluster.kubernetes.looks import SWEEP_S
-from enforcer.daemon.rounds.reconcile import EVERY_S
-from enforcer.model.errors import EnforcerError
-from tools.lab.etcd import EtcdError
+from enforcer.daemon.reconcile.reconcile import EVERY_S
+from enforcer.stores.kubernetes.looks import SWEEP_S
+from enforcer.util.errors import EnforcerError
 from tools.lab.kubernetes.control_plane import ControlPlane
 from tools.lab.kubernetes.programs import NoKubernetes
 from tools.lab.pace import TooLate
+from tools.lab.servers.etcd import EtcdError
 from tools.scaling.kubernetes_node import VOLUMES, KubernetesNode
 from tools.scaling.meter import Cost, Meter, a_second
 

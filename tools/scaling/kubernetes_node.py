@@ -7,14 +7,14 @@ import hashlib
 import math
 from pathlib import Path
 
-from enforcer.cluster.etcd.http1 import Connection
-from enforcer.cluster.kubernetes.api import Api, Json
-from enforcer.cluster.kubernetes.session import KubernetesSession
-from enforcer.cluster.kubernetes.store import KubernetesStore
-from enforcer.model.clock import boot_ns
 from enforcer.model.lease import Granted, Holder
 from enforcer.policy.rules import RuleMode
 from enforcer.settings import Store, StoreKind
+from enforcer.stores.http.http1 import Connection
+from enforcer.stores.kubernetes.connection.api import Api, Json
+from enforcer.stores.kubernetes.session import KubernetesSession
+from enforcer.stores.kubernetes.store import KubernetesStore
+from enforcer.util.clock import boot_ns
 from tools.lab.kubernetes.control_plane import ControlPlane
 from tools.rig import many_luns
 from tools.scaling.fleet_node import WITHIN_S, Node, Site, daemon_of

@@ -6,12 +6,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from functools import partial
 
+from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.model.intent import Caller, Intent
-from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.policy import parse
+from enforcer.policy.checks.fits import Disks, hold_against
+from enforcer.policy.checks.lint import lint
 from enforcer.policy.engine import decide, guards
-from enforcer.policy.fits import Disks, hold_against
-from enforcer.policy.lint import lint
 from enforcer.policy.rules import Policy
 from tools.scaling.curve import Curve, measured
 

@@ -8,8 +8,8 @@ import struct
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from enforcer.cluster.etcd.client import EtcdClient, Json
-from enforcer.cluster.etcd.http1 import Connection
+from enforcer.stores.etcd.connection.client import EtcdClient, Json
+from enforcer.stores.http.http1 import Connection
 
 _BYTES = struct.Struct("120xQQ")  # tcpi_bytes_acked and tcpi_bytes_received of struct tcp_info (linux/tcp.h)
 

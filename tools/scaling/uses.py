@@ -7,10 +7,10 @@ import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from enforcer.model.resource import DevNum
-from enforcer.uses.answer import Answer, find_uses, pids_of
-from enforcer.uses.namespaces import read_all
-from enforcer.uses.subject import Mounts, Subject
+from enforcer.model.disks.resource import DevNum
+from enforcer.umount.users.answer import Answer, find_uses, pids_of
+from enforcer.umount.users.namespaces import read_all
+from enforcer.umount.users.subject import Mounts, Subject
 from tools.scaling.curve import Curve, measured
 
 PROCESSES = (10, 100, 1000)

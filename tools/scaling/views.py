@@ -17,8 +17,8 @@ from itertools import count, islice
 from pathlib import Path
 from typing import Any
 
-from enforcer.history.scan import seconds, written
-from enforcer.model.escape import to_json
+from enforcer.audit.history.scan import seconds, written
+from enforcer.util.escape import to_json
 
 DAY = Path(__file__).resolve().parents[2] / "tests/unit/day"  # it never changes, so the figures can be compared
 RECORDS = 1_000_000

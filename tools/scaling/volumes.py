@@ -11,12 +11,12 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from statistics import median
 
-from enforcer.workflow.volumes import old_maps
+from enforcer.daemon.lvm import old_maps
 from tools.bench import figures
 from tools.bench.figures import Figure
 from tools.lab.cluster import Cluster
-from tools.lab.vm import Node
-from tools.lab.volumes import Group
+from tools.lab.machines.vm import Node
+from tools.lab.uses.volumes import Group
 
 SIZES = (50, 500)
 ROUNDS = 7

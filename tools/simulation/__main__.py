@@ -44,7 +44,8 @@ def main() -> int:
         planting.plant(options.mutant)
     except ValueError as error:
         parser.error(str(error))
-    from tools.simulation import report, story  # they load the product, so they follow the planting
+    from tools.simulation import report  # they load the product, so they follow the planting
+    from tools.simulation.stories import story  # they load the product, so they follow the planting
 
     if options.story is None:
         first = options.seed or 1

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from tools.simulation.block import File
+from tools.simulation.machine.block import File
 from tools.simulation.scheduler import sleep, until, world
 from tools.simulation.site import Site
 from tools.simulation.steps import Step

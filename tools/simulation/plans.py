@@ -13,16 +13,19 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from tools.simulation import _acts, _agents, disks, full_filesystems, network
-from tools.simulation._drills import LAPSES, RESTARTS, SILENCES, Drill
-from tools.simulation.bursts import VOLUMES, Burst, plan_bursts
-from tools.simulation.copies import Restore, plan_restore
-from tools.simulation.depositions import Deposition, plan_depositions
-from tools.simulation.episodes import EPISODES
+from tools.simulation import agents as simulation_agents
+from tools.simulation import network
+from tools.simulation.episodes import acts
+from tools.simulation.episodes.bursts import VOLUMES, Burst, plan_bursts
+from tools.simulation.episodes.copies import Restore, plan_restore
+from tools.simulation.episodes.depositions import Deposition, plan_depositions
+from tools.simulation.episodes.drills import LAPSES, RESTARTS, SILENCES, Drill
+from tools.simulation.episodes.episodes import EPISODES
+from tools.simulation.machine import disks, full_filesystems
+from tools.simulation.machine.uses import TOOLS
 from tools.simulation.play import BLOWS, DELAYS, LOSSES, READY_S
 from tools.simulation.steps import Step
 from tools.simulation.storage import MIRRORS, STACKS, TAKEOVERS, Setup
-from tools.simulation.uses import TOOLS
 
 _STORM_S = 60
 _START_S = 30  # of a short seed
@@ -100,8 +103,8 @@ def _of_luns(seed: int, fixed: Mapping[str, Any]) -> Plan:
 
 def _administration(dice: random.Random, setup: Setup) -> Iterator[Step]:
     """Plan an administrator's acts. The last edit outlasts a session, and comes late, because it keeps its disk."""
-    terms = ("host-name", *_acts.OF_TERMS, *(_acts.OF_CUT if setup.takeover == "cut" else ()))
-    edits = (tuple(_acts.SAFE), 3, READY_S), (terms, 3, READY_S), (terms, setup.ttl_s + 3, _STORM_S - 10)
+    terms = ("host-name", *acts.OF_TERMS, *(acts.OF_CUT if setup.takeover == "cut" else ()))
+    edits = (tuple(acts.SAFE), 3, READY_S), (terms, 3, READY_S), (terms, setup.ttl_s + 3, _STORM_S - 10)
     for kinds, for_s, from_s in edits:
         at_s = round(dice.uniform(from_s, _STORM_S + 5), 3)
         yield Step("edit", dice.randrange(setup.nodes), for_s, at_s, disk=dice.randrange(2), twist=dice.choice(kinds))
@@ -157,7 +160,7 @@ def _drill(dice: random.Random, setup: Setup, ending: str, *, older: bool) -> Dr
         cue = dice.choice(("grant", *("roster", "reserve") * 2 * (setup.takeover == "reserve")))
         upsets = ["kill-daemon", *(disks.FAULTS if cue == "reserve" else ("lost-answers", "late-writes", "repeats"))]
         upsets += ["lost-abort"] * 2 * (setup.takeover == "reserve")
-        drill = drill._replace(upset=dice.choice(_agents.FAULTS if setup.agents else upsets), cue=cue)
+        drill = drill._replace(upset=dice.choice(simulation_agents.FAULTS if setup.agents else upsets), cue=cue)
     return drill
 
 

@@ -6,15 +6,17 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 
-from tools.simulation import _acts, bystanders, disks, full_filesystems, network
-from tools.simulation._quiet import CALM_S, Attempt, nothing_stays, settle
+from tools.simulation import bystanders, network
 from tools.simulation.conditions import Fault
-from tools.simulation.node import Boot
+from tools.simulation.episodes import acts
+from tools.simulation.judges.quiet import CALM_S, Attempt, nothing_stays, settle
+from tools.simulation.machine import disks, full_filesystems
+from tools.simulation.machine.node import Boot
+from tools.simulation.machine.uses import USES, Use
 from tools.simulation.scheduler import TURN_S, Thread, sleep, until, world
 from tools.simulation.site import Site
 from tools.simulation.steps import Step
 from tools.simulation.storage import MIRRORS
-from tools.simulation.uses import USES, Use
 
 READY_S = 4.0  # a new cluster grants leases by then
 DELAYS = (*network.FAULTS, *disks.FAULTS, "slow-state", "slow-look", "slow-callers")
@@ -84,11 +86,11 @@ def _do(site: Site, step: Step) -> None:
     if step.what in USES:
         Use(site, step)
     elif step.what == "edit":
-        _acts.edit(site, step, partial(_do, site))
+        acts.edit(site, step, partial(_do, site))
     elif step.what == "late-lun":
-        _acts.attach_late(site, step)
+        acts.attach_late(site, step)
     elif step.what in full_filesystems.FAULTS:
-        _acts.fill(site, step)
+        acts.fill(site, step)
     elif step.what == "stranger":
         bystanders.mount_elsewhere(site, step)
     elif step.what == "read":

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from enforcer.kernel import abi
 from enforcer.kernel.events import KernelEvent
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 
 SAMPLES = Path(__file__).parents[2] / "tests/simulation/records"
 Ledger = Mapping[DevNum, abi.Ledger]

@@ -7,22 +7,21 @@ import contextlib
 from argparse import Namespace
 from collections import Counter
 
-from tools.simulation import (  # noqa: F401, for their stories
-    _drill_stories,
-    _rare_stories,
-    classes,
+from tools.simulation import plans, runs
+from tools.simulation.judges import classes
+from tools.simulation.stories import (  # noqa: F401, for their stories
     drift,
+    drill_stories,
     episode_stories,
     mark_stories,
     mirror_stories,
     neighbour_stories,
-    plans,
+    rare_stories,
     room_stories,
-    runs,
     settings_stories,
     stories,
 )
-from tools.simulation.story import STORIES
+from tools.simulation.stories.story import STORIES
 
 
 def of_story(options: Namespace) -> int:

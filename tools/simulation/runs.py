@@ -21,12 +21,13 @@ from pathlib import Path
 from typing import Any
 
 from enforcer.linux.descriptors import pidfd_open
-from tools.simulation import _acts, copies, system
-from tools.simulation._drills import hold_drill
-from tools.simulation._quiet import settle
-from tools.simulation.bursts import hold_burst
-from tools.simulation.depositions import depose
-from tools.simulation.episodes import EPISODES
+from tools.simulation.episodes import acts, copies
+from tools.simulation.episodes.bursts import hold_burst
+from tools.simulation.episodes.depositions import depose
+from tools.simulation.episodes.drills import hold_drill
+from tools.simulation.episodes.episodes import EPISODES
+from tools.simulation.judges.quiet import settle
+from tools.simulation.machine import system
 from tools.simulation.plans import Plan
 from tools.simulation.play import play, use_free_disks
 from tools.simulation.scheduler import Host, Process, world
@@ -37,8 +38,9 @@ _MOST_CPU_S = 120  # then some loop spins
 _MEMORY = "/dev/shm"
 _INTERRUPTS = (signal.SIGINT, signal.SIGTERM)
 
-for _name in ("access", "same_cluster", "session", "store"):  # the product loads them late: once, not in each fork
-    importlib.import_module(f"enforcer.cluster.etcd.{_name}")
+# The product loads them late: once, not in each fork.
+for _name in ("connection.access", "same_cluster", "session", "store"):
+    importlib.import_module(f"enforcer.stores.etcd.{_name}")
 
 
 @dataclass
@@ -147,7 +149,7 @@ def story_of(plan: Plan) -> Callable[[Site], None]:
         play(site, plan.steps)
         world.say("plan", "the faults have ended")
         settle(site)
-        if _acts.restore_cuts(site):
+        if acts.restore_cuts(site):
             settle(site)
         if plan.episode:
             EPISODES[plan.episode].play(site, world.dice(plan.episode))

@@ -7,13 +7,13 @@ import logging
 import re
 from pathlib import Path
 
-from tools.simulation.block import File
 from tools.simulation.etcd import Etcd
-from tools.simulation.judges import Judges
-from tools.simulation.kernel import Kernel
-from tools.simulation.messages import NAMED
+from tools.simulation.judges.judges import Judges
+from tools.simulation.judges.messages import NAMED
+from tools.simulation.machine.block import File
+from tools.simulation.machine.kernel import Kernel
+from tools.simulation.machine.node import Node
 from tools.simulation.network import Network
-from tools.simulation.node import Node
 from tools.simulation.scheduler import Process, Thread, world
 from tools.simulation.storage import Setup, make_luns, make_nameless
 

@@ -4,9 +4,9 @@
 import subprocess
 import sys
 
-from tools.lab.images import CHECKOUT
 from tools.lab.kernels import KernelError
-from tools.site._build import build
+from tools.lab.machines.images import CHECKOUT
+from tools.site.build import build
 
 if __name__ == "__main__":
     try:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-# _build.py appends the menu.
+# build.py appends the menu.
 site_name: mount-enforcer
 use_directory_urls: false # so that it works without a web server
 theme:

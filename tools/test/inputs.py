@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterator
 from fnmatch import fnmatchcase
 from pathlib import Path, PurePosixPath
 
-_READ_ANYTHING = ("tests/unit/", "tests/packages/", "tests/screens/", "tests/site/")
+_READ_ANYTHING = ("tests/unit/", "tests/compat/", "tests/packages/", "tests/screens/", "tests/site/")
 _OWN_TOOLS = tuple(
     f"tools/{name}/" for name in ("bench", "chaos", "draw", "model", "mutants", "rig", "scaling", "simulation")
 )

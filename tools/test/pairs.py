@@ -15,10 +15,10 @@ from functools import partial
 from tools.chaos import session
 from tools.lab import kernels, pace
 from tools.lab.cluster import Cluster
+from tools.lab.machines.saved import StateError
+from tools.lab.machines.vm import CommandFailed, LostVM
 from tools.lab.san.cluster import San
 from tools.lab.san.reserved import ReservedSan
-from tools.lab.saved import StateError
-from tools.lab.vm import CommandFailed, LostVM
 
 
 def _say(line: str) -> None:

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from tools.test import areas
-from tools.test._private_names import private_names
 from tools.test.children import ROOT
+from tools.test.private_names import private_names
 
 LICENCE = "SPDX-License-Identifier: GPL-2.0-or-later"
 

@@ -97,7 +97,7 @@ def program(module: str, *words: str, only_imports: bool = False) -> Suite:
     return suite
 
 
-def in_shares(directory: Path, shares: int, *what: str) -> Suite:
+def in_shares(directories: Sequence[Path], shares: int, *what: str) -> Suite:
     """A suite of many short tests, whose files are dealt out to several runs of pytest.
 
     With pytest-xdist each process would load every file, and report each test to one more process. For short tests
@@ -106,15 +106,15 @@ def in_shares(directory: Path, shares: int, *what: str) -> Suite:
 
     def suite(terminal: Terminal, more: Sequence[str]) -> Counts:
         if more:  # they may name a file, which each share would run
-            return pytest(str(directory), *what)(terminal, more)
-        files = sorted(map(str, directory.rglob("test_*.py")))
+            return pytest(*map(str, directories), *what)(terminal, more)
+        files = sorted(str(file) for directory in directories for file in directory.rglob("test_*.py"))
 
         def share(number: int) -> tuple[int, Counts]:
             own = replace(terminal, label=f"{number + 1} of {shares}", abrupt=True)
             return _run(own, ["-q", *files[number::shares], *what])
 
         with ThreadPoolExecutor(shares) as pool:
-            return _whole(list(pool.map(share, range(min(shares, len(files))))), str(directory))
+            return _whole(list(pool.map(share, range(min(shares, len(files))))), " ".join(map(str, directories)))
 
     return suite
 

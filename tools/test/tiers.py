@@ -15,8 +15,8 @@ from tools.chaos.plan import CI_STEPS
 from tools.lab import debian_programs, kernels
 from tools.lab.debian import RELEASES
 from tools.test import areas, lanes
-from tools.test._newest_python import on_newest_python
 from tools.test.children import ROOT, Terminal
+from tools.test.newest_python import on_newest_python
 from tools.test.suites import Counts, Suite, in_shares, program, pytest
 
 WORKERS = "7"  # tests with servers mostly wait: for one that starts, falls silent and comes back
@@ -85,20 +85,21 @@ MAIN, *OTHERS = kernels.SERIES
 NEWER = ",".join(OTHERS)  # one pair, with one of them on each node
 HERE = debian_programs.this_machine()  # its release is what "cluster" runs
 ELSEWHERE = next(release for release in RELEASES if release != HERE)
+UNIT = ("tests/unit", "tests/compat")
 STORES = ("tests/stores", "-n", WORKERS, "--dist", "worksteal", "--hypothesis-seed=0")
 SANLOCK = "tests/cluster/test_sanlock_machines.py"  # the only file there that boots virtual machines
 KUBERNETES = "tests/stores/kubernetes"
 _QUICK_UNIT = "not thorough and not hypothesis"
 _BY_FILE = ("--dist", "loadfile", "--no-loadscope-reorder")
 QUICK: dict[str, Suite] = {
-    "quick-unit": in_shares(ROOT / "tests/unit", UNIT_WORKERS, "-m", _QUICK_UNIT),
+    "quick-unit": in_shares([ROOT / folder for folder in UNIT], UNIT_WORKERS, "-m", _QUICK_UNIT),
     "quick-stores": pytest(*STORES, "-m", "not thorough and not soak"),
     "quick-story": in_machines(MAIN, VM, "-m", "quick", *ONE_LAB),
 }
 ALONE: dict[str, Suite] = {
     "lint": lint,
     **QUICK,
-    "unit": pytest("tests/unit", "-n", str(UNIT_WORKERS), *_BY_FILE),
+    "unit": pytest(*UNIT, "-n", str(UNIT_WORKERS), *_BY_FILE),
     "stores": pytest(*STORES, "-m", "not soak"),
     "pairs": boot_pairs,
     "newest-python": on_newest_python(QUICK["quick-unit"], program("tools.simulation", "--seeds", "10", "--jobs", "1")),
@@ -111,7 +112,7 @@ CI: dict[str, Suite] = {
     "simulation": pytest("tests/simulation"),
     "cluster-other": pytest("tests/cluster", "--release", ELSEWHERE, "-m", "ci"),
     "ci-cluster": pytest("tests/cluster", "-m", "ci"),
-    "thorough-unit": pytest("tests/unit", "-n", "2", *_BY_FILE, "-m", f"not ({_QUICK_UNIT})"),
+    "thorough-unit": pytest(*UNIT, "-n", "2", *_BY_FILE, "-m", f"not ({_QUICK_UNIT})"),
     "packages": pytest("tests/packages"),
     "screens": pytest("tests/screens"),
     "ci-model": pytest("tests/model"),

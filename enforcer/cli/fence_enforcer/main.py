@@ -12,14 +12,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NoReturn
 
 from enforcer import __version__
-from enforcer._control_client import Client
-from enforcer.audit.loose import texts
-from enforcer.cli._places import control_socket
 from enforcer.cli.fence_enforcer.metadata import METADATA
-from enforcer.model.errors import EnforcerError, UsageError
-from enforcer.model.escape import for_terminal
-from enforcer.model.interrupt import INTERRUPTED
-from enforcer.model.options import Parser
+from enforcer.frontend.control_client import Client
+from enforcer.frontend.paths import control_socket
+from enforcer.util.argparser import Parser
+from enforcer.util.errors import EnforcerError, UsageError
+from enforcer.util.escape import for_terminal
+from enforcer.util.interrupt import INTERRUPTED
+from enforcer.util.json_fields import texts
 
 NAME = "fence_enforcer"
 ACTIONS = ("off", "on", "status", "monitor", "metadata", "validate-all")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The answers of ``enforcer.history`` in words: first the answer itself, then what it rests on, then what to type."""
+"""The answers of ``enforcer.audit.history`` in words: first the answer, then what it rests on, then what to type."""
 
 from __future__ import annotations
 
@@ -8,22 +8,22 @@ from functools import partial
 from shlex import quote
 from typing import TYPE_CHECKING
 
+from enforcer.audit.history.holds import LeaseEnd
+from enforcer.audit.history.scan import seconds
+from enforcer.audit.history.timeline import MARKS
 from enforcer.audit.sentence import in_zone
-from enforcer.cli import advice
 from enforcer.cli.viewer.page import Block, Grid, Index, Lanes, Legend, Words, counted, moment
 from enforcer.cli.viewer.ticks import ticks
-from enforcer.cli.words import milliseconds
-from enforcer.history.holds import LeaseEnd
-from enforcer.history.scan import seconds
-from enforcer.history.timeline import MARKS
+from enforcer.cli.views.words import milliseconds
+from enforcer.frontend import advice
 
 if TYPE_CHECKING:
-    from enforcer._planning.objections import Objections
-    from enforcer.history.readiness import Readiness
-    from enforcer.history.replay import Replay
-    from enforcer.history.scan import Scope
-    from enforcer.history.summary import Summary
-    from enforcer.history.timeline import Event, Lease, Lun, Timeline
+    from enforcer.audit.history.readiness import Readiness
+    from enforcer.audit.history.replay import Replay
+    from enforcer.audit.history.scan import Scope
+    from enforcer.audit.history.summary import Summary
+    from enforcer.audit.history.timeline import Event, Lease, Lun, Timeline
+    from enforcer.cli.planning.objections import Objections
 
 _TOP = 10  # rows of a table; --json has all
 _LUNS = 50  # of a timeline; those with an overlap come first

@@ -7,11 +7,11 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-from enforcer.audit.reader import ALL
-from enforcer.audit.reading import Reading, may_be_mixed
-from enforcer.audit.view import parse_time
-from enforcer.audit.wanted import Wanted
-from enforcer.model.errors import EnforcerError
+from enforcer.audit.read.reader import ALL
+from enforcer.audit.read.reading import Reading, may_be_mixed
+from enforcer.audit.read.view import parse_time
+from enforcer.audit.read.wanted import Wanted
+from enforcer.util.errors import EnforcerError
 
 #: The tables show the first eight digits of an id, and an event's number has the first six.
 FORM = re.compile(r"(?i)(?:([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{6,32})(?=$|[-+]))?([-+]?[0-9]{1,5})?")

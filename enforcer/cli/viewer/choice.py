@@ -17,23 +17,23 @@ from operator import attrgetter, call
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from enforcer.audit import reader
 from enforcer.audit.log_file import STDIN, cannot_read, is_pipe, opened
-from enforcer.audit.parts import Part
-from enforcer.audit.reading import Batch, Reading
+from enforcer.audit.read import reader
+from enforcer.audit.read.parts import Part
+from enforcer.audit.read.reading import Batch, Reading
+from enforcer.audit.read.unread import SAID, Unread
+from enforcer.audit.read.view import Record
+from enforcer.audit.read.wanted import Filter, Wanted, _resources, device_names
 from enforcer.audit.rotation import ending
-from enforcer.audit.unread import SAID, Unread
-from enforcer.audit.view import Record
-from enforcer.audit.wanted import Filter, Wanted, _resources, device_names
-from enforcer.cli._places import audit_log
 from enforcer.cli.when import since
+from enforcer.frontend.paths import audit_log
 from enforcer.linux.presence import exists
-from enforcer.model.errors import EnforcerError, Exit, UsageError
-from enforcer.model.escape import for_terminal
-from enforcer.model.options import meant
+from enforcer.util.argparser import meant
+from enforcer.util.errors import EnforcerError, Exit, UsageError
+from enforcer.util.escape import for_terminal
 
 if TYPE_CHECKING:
-    from enforcer.audit.line import Line
+    from enforcer.audit.read.line import Line
 
 #: Filters that take a mask, and what of a record it is compared with.
 NAMES: dict[str, Callable[[Record | Line], Iterable[str]]] = {
@@ -102,8 +102,8 @@ def logs_of(options: Namespace, begin: datetime | None) -> Iterator[Logs]:
         return
     import tempfile
 
-    from enforcer._control_client import Client
     from enforcer.cli.viewer.fetch import fetch
+    from enforcer.frontend.control_client import Client
 
     with tempfile.TemporaryDirectory(prefix="enforcer-") as place:
         for each in fetch(Client(options.socket), begin, Path(place)):
@@ -158,7 +158,7 @@ def _by_name(key: str, mask: str) -> Wanted:
 
 def spellings_of(mask: str) -> tuple[str, ...]:
     """Masks for all that a name of a disk may mean, as a rule takes it."""
-    from enforcer.policy import spellings
+    from enforcer.policy.checks import spellings
 
     surely, perhaps = spellings.masks((mask,))
     return tuple(dict.fromkeys((*surely, *perhaps, mask.rstrip("/") or mask)))

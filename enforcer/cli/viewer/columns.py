@@ -7,11 +7,11 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, tzinfo
 
+from enforcer.audit.read.view import ALARMS, Record
 from enforcer.audit.sentence import local
-from enforcer.audit.view import ALARMS, Record
-from enforcer.cli import words
-from enforcer.model.errors import UsageError
-from enforcer.model.options import meant
+from enforcer.cli.views import words
+from enforcer.util.argparser import meant
+from enforcer.util.errors import UsageError
 
 #: Capitals and signs say without colours what the colours say.
 _EFFECTS = {"permit": "permit", "refuse": "REFUSE", "would-refuse": "would"}

@@ -19,11 +19,11 @@ from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 
-from enforcer._control_client import Client
-from enforcer.audit.loose import mappings, text
-from enforcer.audit.unread import FOR_A_PEER
-from enforcer.model.errors import EnforcerError, Exit
-from enforcer.model.escape import for_terminal, from_bytes
+from enforcer.audit.read.unread import FOR_A_PEER
+from enforcer.frontend.control_client import Client
+from enforcer.util.errors import EnforcerError, Exit
+from enforcer.util.escape import for_terminal, from_bytes
+from enforcer.util.json_fields import mappings, text
 
 SSH = "ssh -o BatchMode=yes -o ConnectTimeout=10 -o ServerAliveInterval=10 -C"
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from rich.cells import cell_len, set_cell_size
 
-from enforcer.model.escape import ELLIPSIS
+from enforcer.util.escape import ELLIPSIS
 
 
 def width_of(text: str) -> int:

@@ -11,10 +11,10 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from xml.etree.ElementTree import Element, SubElement, tostring
 
-from enforcer.cli.viewer._filter import Filter
+from enforcer.audit.history.timeline import MARKS
+from enforcer.cli.viewer.filter import Filter
 from enforcer.cli.viewer.page import Block, Grid, Index, Lanes, Legend, Tick, Words
-from enforcer.history.timeline import MARKS
-from enforcer.model.escape import PATH_LIMIT, for_terminal
+from enforcer.util.escape import PATH_LIMIT, for_terminal
 
 _TAGS = {"heading": "h3", "code": "pre"}
 _TITLE = "mount-enforcer audit log"

@@ -9,20 +9,21 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 from pathlib import Path
 
-from enforcer._control_client import Client
-from enforcer.audit import reader
-from enforcer.audit.following import follow
-from enforcer.audit.loose import mapping, mappings, number, text, texts
-from enforcer.audit.reading import Reading
-from enforcer.audit.unread import SAID
-from enforcer.audit.view import Record
-from enforcer.cli import _liveness, finding_lines
-from enforcer.cli._doubt import doubt
-from enforcer.cli.words import waiting_caller
+from enforcer.audit.read import reader
+from enforcer.audit.read.following import follow
+from enforcer.audit.read.reading import Reading
+from enforcer.audit.read.unread import SAID
+from enforcer.audit.read.view import Record
+from enforcer.cli.doubt import doubt
+from enforcer.cli.views import finding_lines
+from enforcer.cli.views import liveness as views_liveness
+from enforcer.cli.views.words import waiting_caller
+from enforcer.frontend.control_client import Client
 from enforcer.health import answers
-from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import for_terminal
 from enforcer.model.findings import worst
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import for_terminal
+from enforcer.util.json_fields import mapping, mappings, number, text, texts
 
 REFUSALS = 5
 
@@ -105,7 +106,7 @@ def _rows(who: Mapping[str, object]) -> list[Row]:
             seen.setdefault(lun, set()).add(text(node, "node"))
     rows: dict[str, Row] = {}
     for lease in mappings(who, "leases"):
-        resource, facts, liveness = text(lease, "resource"), mapping(lease, "facts"), _liveness.liveness(lease)
+        resource, facts, liveness = text(lease, "resource"), mapping(lease, "facts"), views_liveness.liveness(lease)
         row = rows.setdefault(resource, Row(resource, sorted(seen.get(resource.partition("/")[0], ()))))
         row.holders[text(mapping(lease, "holder"), "node")] = (
             text(lease, "mode") if liveness == "live" else liveness.upper()

@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
+from enforcer.audit.read.view import parse_time
 from enforcer.audit.sentence import local
-from enforcer.audit.view import parse_time
 
 Tone = Literal["", "title", "heading", "good", "bad", "warning", "quiet", "code"]
 

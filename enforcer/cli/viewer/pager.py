@@ -12,7 +12,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 
-from enforcer.cli.output import Output
+from enforcer.frontend.output import Output
 
 
 class _ToPager(io.TextIOWrapper):

@@ -10,16 +10,16 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice, takewhile
 from operator import attrgetter
 
-from enforcer.audit import following
 from enforcer.audit.log_file import has_files, is_pipe
-from enforcer.audit.plain_lines import as_json
-from enforcer.audit.view import Record
-from enforcer.audit.wanted import Wanted
-from enforcer.cli.output import Output
-from enforcer.cli.viewer._mount_points import MountPoints
+from enforcer.audit.read import following
+from enforcer.audit.read.plain_lines import as_json
+from enforcer.audit.read.view import Record
+from enforcer.audit.read.wanted import Wanted
 from enforcer.cli.viewer.choice import Logs, named, remark
+from enforcer.cli.viewer.mount_points import MountPoints
+from enforcer.frontend.output import Output
 from enforcer.linux.presence import exists
-from enforcer.model.errors import UsageError
+from enforcer.util.errors import UsageError
 
 _BATCH = 200
 _POLL_S = 0.25
@@ -128,7 +128,7 @@ class Clocks:
 
     def watch(self, records: Iterable[Record]) -> Iterator[Record]:
         """The same records. Nobody is refused by a lease before its grant or after its end."""
-        from enforcer.history.scan import BLUR_S, seconds
+        from enforcer.audit.history.scan import BLUR_S, seconds
 
         for record in records:
             holder = record.holder

@@ -13,8 +13,8 @@ from rich.cells import set_cell_size
 from rich.segment import Segment, Segments
 from rich.style import Style
 
+from enforcer.audit.read.view import Record
 from enforcer.audit.sentence import local
-from enforcer.audit.view import Record
 from enforcer.cli.viewer.columns import ALARM, COLUMNS
 from enforcer.cli.viewer.fit import fitted, shared, width_of
 from enforcer.model.events import LEASE_GONE

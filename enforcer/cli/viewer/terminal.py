@@ -10,13 +10,13 @@ from collections.abc import Iterable, Iterator
 from rich.table import Table
 from rich.text import Text
 
-from enforcer.cli import advice
-from enforcer.cli.output import Output
-from enforcer.cli.render import cell
+from enforcer.audit.history.timeline import MARKS, STEPS
 from enforcer.cli.viewer.fit import fitted, shared, width_of
 from enforcer.cli.viewer.page import Block, Grid, Lanes, Legend, Words
-from enforcer.history.timeline import MARKS, STEPS
-from enforcer.model.escape import PATH_LIMIT, for_terminal
+from enforcer.cli.views.render import cell
+from enforcer.frontend import advice
+from enforcer.frontend.output import Output
+from enforcer.util.escape import PATH_LIMIT, for_terminal
 
 _TONES = {
     "title": "bold underline",

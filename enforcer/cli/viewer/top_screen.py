@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from textwrap import TextWrapper
 
-from enforcer.audit.view import Record
+from enforcer.audit.read.view import Record
 from enforcer.cli.viewer.columns import COLUMNS
 from enforcer.cli.viewer.fit import fitted, shared, width_of
 from enforcer.cli.viewer.now import Now, Row

@@ -9,16 +9,16 @@ from dataclasses import replace
 from pathlib import Path
 
 from enforcer.audit.log_file import Damaged, held_files, lines
-from enforcer.audit.parts import own_lines, parsed
-from enforcer.audit.reading import is_half_packed, no_records
+from enforcer.audit.read.parts import own_lines, parsed
+from enforcer.audit.read.reading import is_half_packed, no_records
+from enforcer.audit.read.unread import Unread, status
+from enforcer.audit.read.verify import Chains, Verification
 from enforcer.audit.rotation import is_rotated
-from enforcer.audit.unread import Unread, status
-from enforcer.audit.verify import Chains, Verification
-from enforcer.cli.output import Output
 from enforcer.cli.viewer.choice import named
-from enforcer.model.errors import EnforcerError, Exit
-from enforcer.model.escape import for_terminal
-from enforcer.model.plural import counted
+from enforcer.frontend.output import Output
+from enforcer.util.errors import EnforcerError, Exit
+from enforcer.util.escape import for_terminal
+from enforcer.util.plural import counted
 
 
 def show(log: Path, options: Namespace, output: Output) -> int:

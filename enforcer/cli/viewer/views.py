@@ -14,31 +14,31 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from enforcer.audit import reader
-from enforcer.audit.decoding import decoder
-from enforcer.audit.line import Line
-from enforcer.audit.reading import Reading
-from enforcer.audit.unread import Unread, status
-from enforcer.audit.wanted import Wanted
-from enforcer.cli.output import Output
+from enforcer.audit.history.doings import Doings
+from enforcer.audit.history.notes import NotedLine
+from enforcer.audit.history.outages import Outages
+from enforcer.audit.history.readiness import Readiness, Trials
+from enforcer.audit.history.scan import LATEST_S, Scope, choose, count_missing
+from enforcer.audit.history.sightings import Sightings
+from enforcer.audit.history.summary import Summing
+from enforcer.audit.history.timeline import Timeline, overlap_counts, timeline
+from enforcer.audit.read import reader
+from enforcer.audit.read.decoding import decoder
+from enforcer.audit.read.line import Line
+from enforcer.audit.read.reading import Reading
+from enforcer.audit.read.unread import Unread, status
+from enforcer.audit.read.wanted import Wanted
 from enforcer.cli.viewer import answers, choice
-from enforcer.cli.viewer._listings import LatestRecords, of_doings
 from enforcer.cli.viewer.choice import Logs
+from enforcer.cli.viewer.listings import LatestRecords, of_doings
 from enforcer.cli.viewer.page import Block, Words
 from enforcer.cli.viewer.pager import paged
-from enforcer.history._doings import Doings
-from enforcer.history._notes import NotedLine
-from enforcer.history._outages import Outages
-from enforcer.history.readiness import Readiness, Trials
-from enforcer.history.scan import LATEST_S, Scope, choose, count_missing
-from enforcer.history.sightings import Sightings
-from enforcer.history.summary import Summing
-from enforcer.history.timeline import Timeline, overlap_counts, timeline
-from enforcer.model.errors import EnforcerError, Exit, UsageError
-from enforcer.model.options import meant
+from enforcer.frontend.output import Output
+from enforcer.util.argparser import meant
+from enforcer.util.errors import EnforcerError, Exit, UsageError
 
 if TYPE_CHECKING:
-    from enforcer._planning.objections import Objections
+    from enforcer.cli.planning.objections import Objections
 
 #: No view shows these.
 _TO_CHOOSE_BY = ("caller.pid", "caller.tid", "caller.uid", "caller.exe", "caller.cgroup", "device.aliases")
@@ -157,7 +157,7 @@ def _read(options: Namespace, logs: Logs, views: Sequence[str], wanted: Wanted) 
     read = _Read(Sightings(examples=bool(by_disk), outages=outages), outages, doings)
     shape: type[Line] = NotedLine
     if by_disk:  # it has all names of a disk
-        from enforcer.history.replay import JudgedLine
+        from enforcer.audit.history.replay import JudgedLine
 
         shape = make_dataclass("WholeLine", (), bases=(JudgedLine, NotedLine))
     takers = [each.take for view, each in (("summary", read.summing), ("ready", read.trials)) if view in views]
@@ -230,7 +230,7 @@ def _objections(rules: Sequence[str], trials: Trials, socket: Path) -> Iterator[
     if not rules:
         return
     from enforcer import settings
-    from enforcer._planning import objections, this_node
+    from enforcer.cli.planning import objections, this_node
     from enforcer.policy import parse
 
     node = this_node.look(socket)

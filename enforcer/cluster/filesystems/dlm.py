@@ -28,9 +28,9 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from enforcer.cluster.filesystems.stacks import ASK_S, StackState
-from enforcer.linux import run_async
-from enforcer.model.escape import for_terminal
+from enforcer.linux.processes import run_async
 from enforcer.model.request_clock import wait_s
+from enforcer.util.escape import for_terminal
 
 TOOL = "/usr/sbin/dlm_tool"
 MOST_BYTES = 1 << 16

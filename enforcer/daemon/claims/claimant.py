@@ -13,21 +13,21 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from enforcer.cluster.store import Telling
+from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.checks.mark_peers import silent_and_asking
 from enforcer.daemon.claims import peers
 from enforcer.daemon.claims.own_luns import OwnLuns
 from enforcer.daemon.claims.signs import Signs
 from enforcer.daemon.claims.stored import ClaimFile, Sets, Stored
-from enforcer.model.clock import boot_ns
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.peers.other_nodes import can_be_claimed
 from enforcer.model.deadlines import SECOND_NS
-from enforcer.model.disk_claims import Claim, Claims
-from enforcer.model.disk_facts import ANY_LUN, Published
+from enforcer.model.disks.disk_claims import Claim, Claims
+from enforcer.model.disks.disk_facts import ANY_LUN, Published
 from enforcer.model.lease import TAKEN_OVER, NodeRecord
 from enforcer.policy.rules import MultiAttached
-from enforcer.workflow.current_policy import CurrentPolicy
-from enforcer.workflow.disks._peers import silent_and_asking
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.other_nodes import can_be_claimed
+from enforcer.stores.interface import Telling
+from enforcer.util.clock import boot_ns
 
 _BOOT_NS = 600 * SECOND_NS  # by then a node has the disks that it had before its boot
 _MEMBERS_NS = 600 * SECOND_NS  # between two lists of all nodes, which are costly on Kubernetes

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.other_nodes import can_be_claimed
-from enforcer.workflow.portions import in_portions
+from enforcer.daemon.base.portions import in_portions
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.peers.other_nodes import can_be_claimed
 
 
 class OwnLuns:

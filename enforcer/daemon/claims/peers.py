@@ -6,8 +6,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Set
 
 from enforcer.daemon.claims.stored import Sets
-from enforcer.model import disk_facts, node_state
-from enforcer.model.disk_claims import Claim
+from enforcer.model import node_state
+from enforcer.model.disks import disk_facts
+from enforcer.model.disks.disk_claims import Claim
 from enforcer.model.lease import NodeRecord
 from enforcer.model.node_state import Guard
 

@@ -10,14 +10,14 @@ import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from enforcer._hold import members, udev
-from enforcer._next_boot.check import Finder, read_boot
+from enforcer.boot.fstab.check import Finder, read_boot
+from enforcer.boot.hold import members, udev
 from enforcer.daemon.claims.stored import NO_SETS, Sets
-from enforcer.model.resource import Device
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.known import widened
+from enforcer.model.disks.resource import Device
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.pools.lvm_raid import is_raid_leg
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.known import widened
 
 _NETWORKS = frozenset({"iscsi", "fc", "nvme-fabrics", "rbd"})
 _MEMBERS = ("_member", "bcache")  # blkid's types of the members of LVM, md, ZFS and bcache

@@ -11,7 +11,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple
 
-from enforcer.linux import atomic_file
+from enforcer.linux.files import atomic_file
 
 log = logging.getLogger(__name__)
 _WRITE_S = 0.5  # then the round goes on beside the write

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Names for the disks that nodes share although their hardware does not say so."""
+"""Names the disks that nodes share although their hardware does not say so, by their content."""

@@ -9,26 +9,26 @@ import math
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from enforcer.cluster.store import Telling
+from enforcer.daemon.contents.compared_disk import ComparedDisk, Leased, Peer, Record
 from enforcer.daemon.contents.lifetimes import Lifetimes
 from enforcer.daemon.contents.own_disks import OwnDisks
 from enforcer.daemon.contents.stored import RecordFile
 from enforcer.daemon.contents.tracked_disks import SELDOM_S, Tracked, TrackedDisks
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.peers.other_nodes import Compared
+from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.requests.stages.compared_disks import Doubt
 from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import KernelEvent
-from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import ROUND_S, SECOND_NS
-from enforcer.model.disk_content import Content, contents_in
-from enforcer.model.disk_facts import ANY_LUN, Published
+from enforcer.model.disks.disk_content import Content, contents_in
+from enforcer.model.disks.disk_facts import ANY_LUN, Published
+from enforcer.model.disks.resource import Device, DevNum
 from enforcer.model.findings import Finding, finding, some
 from enforcer.model.lease import TAKEN_OVER, NodeRecord
-from enforcer.model.resource import Device, DevNum
-from enforcer.storage.names import is_node_only
-from enforcer.workflow.contents.compared_disk import ComparedDisk, Leased, Peer, Record
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.other_nodes import Compared
-from enforcer.workflow.leasing.store_state import StoreState
-from enforcer.workflow.requests.compared_disks import Doubt
+from enforcer.storage.identity.names import is_node_only
+from enforcer.stores.interface import Telling
+from enforcer.util.clock import boot_ns
 
 log = logging.getLogger(__name__)
 _RECENT_S = 2 * ROUND_S  # shorter than any session, so no other node has taken this one for silent since

@@ -7,13 +7,13 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence, 
 from dataclasses import replace
 from typing import Protocol
 
+from enforcer.daemon.checks.mark_peers import silent_and_asking
+from enforcer.daemon.contents.compared_disk import Peer, Record
 from enforcer.daemon.contents.tracked_disks import Tracked, TrackedDisks
-from enforcer.model.disk_content import Content
+from enforcer.model.disks.disk_content import Content
 from enforcer.model.lease import NodeRecord
-from enforcer.model.roster import Boot, boot_of
-from enforcer.storage.names import is_node_only
-from enforcer.workflow.contents.compared_disk import Peer, Record
-from enforcer.workflow.disks._peers import silent_and_asking
+from enforcer.model.reservations.roster import Boot, boot_of
+from enforcer.storage.identity.names import is_node_only
 
 
 class Found(Protocol):

@@ -8,24 +8,24 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from functools import partial
 
-from enforcer.model.disk_content import is_content_name
-from enforcer.model.resource import Device, DevNum, UseKind
+from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.base.portions import in_portions
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.known import Known
+from enforcer.daemon.devices.peers.other_names import DRBD, GIVEN
+from enforcer.daemon.usage.counts import Uses
+from enforcer.model.disks.disk_content import is_content_name
+from enforcer.model.disks.resource import Device, DevNum, UseKind
 from enforcer.policy.match import Answer, match_device, rules_about_device
 from enforcer.policy.rules import Rule, RuleMode
 from enforcer.storage import sysfs
 from enforcer.storage.disk_access import DiskAccess, Patience
-from enforcer.storage.fingerprints import Fingerprint, read_fingerprint
+from enforcer.storage.identity.fingerprints import Fingerprint, read_fingerprint
+from enforcer.storage.identity.names import is_node_only
 from enforcer.storage.lvm.tables import is_internal
-from enforcer.storage.names import is_node_only
 from enforcer.storage.paths import readable
 from enforcer.storage.read_only import is_read_only
-from enforcer.storage.write_counts import WriteCounts
-from enforcer.workflow.current_policy import CurrentPolicy
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.known import Known
-from enforcer.workflow.disks.other_names import DRBD, GIVEN
-from enforcer.workflow.disks.use_counts import Uses
-from enforcer.workflow.portions import in_portions
+from enforcer.storage.usage.write_counts import WriteCounts
 
 _WORLD_WIDE = ("wwn-", "eui-", "nvme-uuid.", "rbd-", "dasd-")
 _READ = Patience(20.0)

@@ -10,8 +10,8 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from enforcer.linux import atomic_file
-from enforcer.workflow.contents.compared_disk import Record
+from enforcer.daemon.contents.compared_disk import Record
+from enforcer.linux.files import atomic_file
 
 log = logging.getLogger(__name__)
 

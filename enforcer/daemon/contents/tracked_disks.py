@@ -10,14 +10,14 @@ import os
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
+from enforcer.daemon.contents.compared_disk import ComparedDisk, Peer, Record
 from enforcer.daemon.contents.own_disks import OwnDisk, OwnDisks
-from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS
-from enforcer.model.disk_content import short_hash
-from enforcer.model.resource import DevNum
-from enforcer.storage.fingerprints import Fingerprint
-from enforcer.storage.names import is_node_only, node_name
-from enforcer.workflow.contents.compared_disk import ComparedDisk, Peer, Record
+from enforcer.model.disks.disk_content import short_hash
+from enforcer.model.disks.resource import DevNum
+from enforcer.storage.identity.fingerprints import Fingerprint
+from enforcer.storage.identity.names import is_node_only, node_name
+from enforcer.util.clock import boot_ns
 
 log = logging.getLogger(__name__)
 SELDOM_S = 30.0  # between two readings that may well be in vain

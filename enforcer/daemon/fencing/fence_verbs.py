@@ -7,11 +7,11 @@ import dataclasses
 from collections.abc import Callable, Mapping
 
 from enforcer.cluster.fence_agent import NotOff
-from enforcer.cluster.store import LeaseStore
-from enforcer.daemon.control import Answer
-from enforcer.model.errors import UsageError
-from enforcer.model.volumes import WISHES
-from enforcer.workflow.leasing.fencing import Fences
+from enforcer.daemon.control.server import Answer
+from enforcer.daemon.fencing.fences import Fences
+from enforcer.model.disks.volumes import WISHES
+from enforcer.stores.interface import LeaseStore
+from enforcer.util.errors import UsageError
 
 
 class FenceVerbs:

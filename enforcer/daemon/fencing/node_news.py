@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from enforcer.cluster.store import LeaseStore
-from enforcer.daemon.reporting.news import News
+from enforcer.daemon.control.events import News
+from enforcer.model.disks.volumes import WISHES
 from enforcer.model.events import NODE_FENCED, TAKEN_OVER
 from enforcer.model.lease import HeldLease, Liveness
-from enforcer.model.volumes import WISHES
+from enforcer.stores.interface import LeaseStore
 
 Boot = tuple[str, str]  # node, boot id
 

@@ -8,21 +8,21 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from shlex import quote
 
-from enforcer.model import disk_content
-from enforcer.model._fenced_nodes import FencedNodes
+from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.known import Known
+from enforcer.daemon.devices.peers.other_names import GIVEN, VIRTIO
+from enforcer.model.disks import disk_content
+from enforcer.model.disks.resource import ResourceId
+from enforcer.model.disks.volumes import lies_on_volumes
+from enforcer.model.fenced_nodes import FencedNodes
 from enforcer.model.findings import Finding, finding, some
 from enforcer.model.node_state import Guard, LunGuard, guards_of
-from enforcer.model.resource import ResourceId
-from enforcer.model.volumes import lies_on_volumes
-from enforcer.policy import spellings
+from enforcer.policy.checks import spellings
+from enforcer.policy.checks.nearest import nearest_lun
 from enforcer.policy.match import has_rule, names_of
-from enforcer.policy.nearest import nearest_lun
 from enforcer.policy.rules import MultiAttached, Policy
-from enforcer.storage.names import is_node_only
-from enforcer.workflow.current_policy import CurrentPolicy
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.known import Known
-from enforcer.workflow.disks.other_names import GIVEN, VIRTIO
+from enforcer.storage.identity.names import is_node_only
 
 _OF_HARDWARE = tuple(kind for kind in spellings.LUNS if kind not in ("node-", GIVEN, disk_content.NAME))
 _MOST_GUESSES = 5  # each compares a name with all LUNs

@@ -10,10 +10,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from enforcer._next_boot import note, tables
-from enforcer._next_boot.check import read_boot
-from enforcer._next_boot.links import Links
-from enforcer._next_boot.tables import Bond, Line
+from enforcer.boot.fstab import note, tables
+from enforcer.boot.fstab.check import read_boot
+from enforcer.boot.fstab.links import Links
+from enforcer.boot.fstab.tables import Bond, Line
 from enforcer.linux.distribution import text_of
 from enforcer.model.findings import Finding, finding
 

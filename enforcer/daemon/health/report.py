@@ -15,19 +15,20 @@ from dataclasses import replace
 from itertools import groupby
 
 from enforcer import __version__
-from enforcer.audit.loose import mapping, text
-from enforcer.daemon.control import Answer
-from enforcer.daemon.health._silences import Silences
+from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.control.server import Answer
 from enforcer.daemon.health.coverage import Coverage, Covered
-from enforcer.health import _stranded, own, peers, standby
-from enforcer.model import disk_facts, node_state
-from enforcer.model.clock import boot_ns
+from enforcer.daemon.health.silences import Silences
+from enforcer.health import own, peers, standby, stranded
+from enforcer.model import node_state
+from enforcer.model.disks import disk_facts
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.findings import CODES, Finding, finding, ranked, some
 from enforcer.model.lease import Holder, NodeRecord
 from enforcer.model.node_state import Gate, NodeState, Summary
 from enforcer.model.obstacles import Obstacle
-from enforcer.model.resource import ResourceId
-from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.util.clock import boot_ns
+from enforcer.util.json_fields import mapping, text
 
 log = logging.getLogger(__name__)
 _LOOK_NS = 8_000_000_000  # between two looks at this node's own status, unless somebody asks
@@ -115,7 +116,7 @@ class Report:
         covered = await self._cover()
         found = [*self._own(status, covered), *await self._about_others(covered)]
         found += [*standby.of_holder(self._standbys, status, found)]
-        return ranked(_stranded.with_holders(found, status), self._accept())
+        return ranked(stranded.with_holders(found, status), self._accept())
 
     async def me(self) -> peers.Peer:
         """Describe this node as it is now, which the store may not know yet."""

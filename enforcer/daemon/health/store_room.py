@@ -5,11 +5,11 @@ from __future__ import annotations
 
 import asyncio
 
-from enforcer.cluster.store import CanBeFull
-from enforcer.model.errors import EnforcerError, StoreFull
+from enforcer.daemon.base.ticks import next_tick, wait_until
 from enforcer.model.findings import Finding, finding
 from enforcer.model.intent import Effect, Intent, Source, Verdict
-from enforcer.workflow.ticks import next_tick, wait_until
+from enforcer.stores.interface import CanBeFull
+from enforcer.util.errors import EnforcerError, StoreFull
 
 EVERY_S = 30.0
 WHILE_FULL_S = 5.0

@@ -3,10 +3,10 @@
 
 from __future__ import annotations
 
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.model.findings import Finding, finding
 from enforcer.policy.lun_masks import lun_names
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.reserved_luns import ReservedLuns
 
 
 class Unreserved:

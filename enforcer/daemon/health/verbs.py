@@ -9,16 +9,16 @@ from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, 
 from dataclasses import replace
 from functools import partial
 
-from enforcer.audit.loose import mapping
-from enforcer.cluster.store import LeaseStore, TellsAbsences, look
-from enforcer.daemon.control import Answer, Verb
+from enforcer.daemon.control.server import Answer, Verb
 from enforcer.daemon.health.report import Report
-from enforcer.health import _stranded, peers, standby
-from enforcer.model.errors import EnforcerError
+from enforcer.health import peers, standby, stranded
+from enforcer.model.disks.resource import Mode
+from enforcer.model.disks.volumes import WISHES
 from enforcer.model.findings import BETWEEN_NODES, CODES, Finding, finding, rank, ranked, worst
 from enforcer.model.lease import HeldLease, Liveness, NodeRecord
-from enforcer.model.resource import Mode
-from enforcer.model.volumes import WISHES
+from enforcer.stores.interface import LeaseStore, TellsAbsences, look
+from enforcer.util.errors import EnforcerError
+from enforcer.util.json_fields import mapping
 
 _Blockers = Callable[[], Awaitable[Sequence[HeldLease]]]
 _Places = Callable[[Sequence[HeldLease]], Awaitable[Sequence[HeldLease]]]
@@ -56,7 +56,7 @@ class HealthVerbs:
     async def status(self, request: Mapping[str, object]) -> Answer:
         told, blockers = await asyncio.gather(self._status(request), self._find_blockers())
         if blockers or told.get("stranded"):
-            told = _stranded.with_blockers(told, blockers, await self._fenced(told))
+            told = stranded.with_blockers(told, blockers, await self._fenced(told))
         found = await self._report.findings(told)
         return {**told, "health": _health(found), "findings": _as_json(found)}
 
@@ -114,10 +114,10 @@ def _view(
     nodes = sorted([me, *others], key=lambda each: each.node)
     silent = {peer.node for peer in others if not peer.live}
     leases = [_as_seen(held, silent) if store == "kubernetes" else held for held in leases]
-    holders = {**_stranded.sections([*leases, *blockers]), "store": {"kind": store}}
+    holders = {**stranded.sections([*leases, *blockers]), "store": {"kind": store}}
     found = {peer.node: [*_published(peer)] for peer in others}
-    found[me.node] = [*mine, *ranked(_stranded.findings(holders), accept)]
-    for each in ranked(_stranded.with_holders(peers.among(nodes), holders), accept):
+    found[me.node] = [*mine, *ranked(stranded.findings(holders), accept)]
+    for each in ranked(stranded.with_holders(peers.among(nodes), holders), accept):
         found[each.subject].append(each)
     pairs = sorted(((node, each) for node in sorted(found) for each in found[node]), key=lambda x: rank(x[1].code))
     return {

@@ -11,31 +11,31 @@ import asyncio
 import math
 from collections.abc import Collection, Iterable, Mapping
 
-from enforcer._hold.listing import dashed
-from enforcer._hold.survey import as_device
-from enforcer._next_boot.layers import VOLUME, Layer
-from enforcer.audit.loose import text, texts
-from enforcer.cluster.claims import refusal
-from enforcer.daemon.control import Answer
+from enforcer.boot.fstab.layers import VOLUME, Layer
+from enforcer.boot.hold.listing import dashed
+from enforcer.boot.hold.survey import as_device
+from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.control.server import Answer
+from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.known import Known
+from enforcer.daemon.fencing.blockers import InTheWay
 from enforcer.daemon.homes.managers import Undecided, of_ha_guests
 from enforcer.daemon.homes.stacks import POOLS, resources_of
-from enforcer.model.errors import EnforcerError
+from enforcer.daemon.leases.grant.peer_uses import PeerUses
+from enforcer.daemon.leases.lease_client import LeaseClient
+from enforcer.daemon.leases.release.release_notices import is_let_go
+from enforcer.daemon.lvm.groups import Groups
+from enforcer.model.disks.resource import Mode, ResourceId, UseKind
+from enforcer.model.disks.volumes import is_change
 from enforcer.model.intent import Caller, Intent
 from enforcer.model.lease import Denied, HeldLease, Liveness
-from enforcer.model.resource import Mode, ResourceId, UseKind
-from enforcer.model.volumes import is_change
 from enforcer.policy.engine import decide
 from enforcer.policy.rules import RuleMode
 from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.storage.lvm.metadata import Group, Volume
-from enforcer.workflow.current_policy import CurrentPolicy
-from enforcer.workflow.disks.catalogue import KnownDevices
-from enforcer.workflow.disks.known import Known
-from enforcer.workflow.leasing._peer_uses import PeerUses
-from enforcer.workflow.leasing.in_the_way import InTheWay
-from enforcer.workflow.leasing.lease_client import LeaseClient
-from enforcer.workflow.volumes.groups import Groups
-from enforcer.workflow.volumes.letting_go import is_let_go
+from enforcer.stores.claims import refusal
+from enforcer.util.errors import EnforcerError
+from enforcer.util.json_fields import text, texts
 
 _LVM = Caller(0, 0, 0, "lvm")
 _ANSWER_S = 8.0  # the client gives up after ten

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING
 
 from enforcer.cluster.view import ClusterView, NoCluster, Use
 from enforcer.daemon.homes.stacks import HeldStack
+from enforcer.model.disks.resource import DevNum, UseKind
 from enforcer.model.lease import Lease
-from enforcer.model.resource import DevNum, UseKind
-from enforcer.storage.kubelet_mounts import kubelet_mounts
+from enforcer.storage.usage.kubelet_mounts import kubelet_mounts
 
 if TYPE_CHECKING:
-    from enforcer.cluster.manager.pacemaker_configuration import Managed
+    from enforcer.cluster.pacemaker.pacemaker_configuration import Managed
 
 PACEMAKER, PROXMOX, KUBELET = "Pacemaker", "Proxmox's HA", "the kubelet"
 _STARTERS = {

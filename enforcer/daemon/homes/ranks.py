@@ -16,11 +16,11 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from enforcer._next_boot.homes import Home
+from enforcer.boot.fstab.homes import Home
 from enforcer.daemon.homes.stacks import HeldStack
-from enforcer.model.disk_facts import HOME, uses_in
+from enforcer.model.disks.disk_facts import HOME, uses_in
+from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import HeldLease, Holder, Lease, NodeRecord
-from enforcer.model.resource import Mode
 
 IDLE, OPEN = 0, 1  # the ranks of a stack that has run without a use, and of a use without the lease
 _ALL = f"{HOME}all"

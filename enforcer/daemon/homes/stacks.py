@@ -8,19 +8,19 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from enforcer._hold import udev
-from enforcer._hold.exposure import Exposure
-from enforcer._hold.lines import is_leased_whole
-from enforcer._hold.listing import Listing, dashed
-from enforcer._hold.md_settings import digits
-from enforcer._hold.members import Kind, Metadata
-from enforcer._hold.survey import Stack, Survey
-from enforcer._next_boot.layers import BCACHE, MD, VOLUME, Layer
-from enforcer.model import volumes
-from enforcer.model.resource import Device, DevNum, ResourceId
-from enforcer.storage import names
+from enforcer.boot.fstab.layers import BCACHE, MD, VOLUME, Layer
+from enforcer.boot.hold import udev
+from enforcer.boot.hold.exposure import Exposure
+from enforcer.boot.hold.lines import is_leased_whole
+from enforcer.boot.hold.listing import Listing, dashed
+from enforcer.boot.hold.md_settings import digits
+from enforcer.boot.hold.members import Kind, Metadata
+from enforcer.boot.hold.survey import Stack, Survey
+from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.model.disks import volumes
+from enforcer.model.disks.resource import Device, DevNum, ResourceId
+from enforcer.storage.identity import names
 from enforcer.storage.lvm.metadata import Group, Volume
-from enforcer.workflow.disks.catalogue import KnownDevices
 
 POOLS = ("thin-pool", "vdo-pool")
 

@@ -13,20 +13,20 @@ import logging
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 
-from enforcer._hold import switch
-from enforcer._next_boot import homes
-from enforcer._next_boot.homes import Home
+from enforcer.boot.fstab import homes
+from enforcer.boot.fstab.homes import Home
+from enforcer.boot.hold import switch
+from enforcer.daemon.base.ticks import tick
+from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.homes import managers, ranks
 from enforcer.daemon.homes.managers import KUBELET, Managers, Undecided
 from enforcer.daemon.homes.ranks import IDLE, OPEN, Peers
 from enforcer.daemon.homes.stacks import HeldStack, Stacks
 from enforcer.daemon.homes.users import Users
-from enforcer.linux import atomic_file
+from enforcer.daemon.leases.leases import Leases
+from enforcer.linux.files import atomic_file
+from enforcer.model.disks.resource import Device, Mode
 from enforcer.model.lease import HeldLease, Holder, Lease, NodeRecord
-from enforcer.model.resource import Device, Mode
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.leasing.leases import Leases
-from enforcer.workflow.ticks import tick
 
 log = logging.getLogger(__name__)
 _USERS_S = 27.0  # between two looks for the services that use a stack; a multiple of the other loops' periods

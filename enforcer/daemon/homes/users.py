@@ -9,8 +9,8 @@ import re
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
-from enforcer._next_boot import essential
-from enforcer._next_boot.homes import SERVICE
+from enforcer.boot.fstab import essential
+from enforcer.boot.fstab.homes import SERVICE
 from enforcer.linux.distribution import text_of
 from enforcer.linux.systemd import Systemd
 

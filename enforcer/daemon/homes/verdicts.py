@@ -10,21 +10,21 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from typing import NamedTuple
 
-from enforcer._next_boot.homes import Home
-from enforcer._next_boot.layers import MD, Layer
-from enforcer.cluster.claims import may_take_over, refusal
-from enforcer.cluster.store import Telling, look
-from enforcer.daemon.control import Answer
+from enforcer.boot.fstab.homes import Home
+from enforcer.boot.fstab.layers import MD, Layer
+from enforcer.daemon.control.server import Answer
 from enforcer.daemon.homes.managers import Managers, Undecided
 from enforcer.daemon.homes.ranks import Peers
 from enforcer.daemon.homes.stacks import HeldStack
 from enforcer.daemon.homes.tracker import Tracker
-from enforcer.model.errors import StoreUnavailable
+from enforcer.daemon.leases.grant.peer_uses import PeerUses
+from enforcer.daemon.leases.lease_client import LeaseClient
+from enforcer.daemon.leases.store_state import StoreState
+from enforcer.model.disks.resource import Mode
 from enforcer.model.lease import HeldLease, Liveness
-from enforcer.model.resource import Mode
-from enforcer.workflow.leasing._peer_uses import PeerUses
-from enforcer.workflow.leasing.lease_client import LeaseClient
-from enforcer.workflow.leasing.store_state import StoreState
+from enforcer.stores.claims import may_take_over, refusal
+from enforcer.stores.interface import Telling, look
+from enforcer.util.errors import StoreUnavailable
 
 STORE, DISKS, MANAGER, PEER, NOTHING = "store", "disks", "manager", "peer", "nothing"  # for which the boot waits
 _DISKS_S = 90.0  # systemd's default limit for a device

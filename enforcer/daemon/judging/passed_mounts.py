@@ -11,17 +11,17 @@ import asyncio
 import os
 from dataclasses import replace
 
+from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.reporting.recorder import Recorder
+from enforcer.daemon.requests import callers
 from enforcer.kernel.abi import EventFlag, EventKind
 from enforcer.kernel.events import KernelEvent
-from enforcer.model.escape import for_terminal, from_bytes
+from enforcer.model.disks.resource import DevNum, UseKind
 from enforcer.model.intent import Caller, Effect, Intent, Judged, Source, Verdict
-from enforcer.model.resource import DevNum, UseKind
 from enforcer.policy.engine import PolicyVerdict, decide
 from enforcer.policy.words import spelling
-from enforcer.workflow.current_policy import CurrentPolicy
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.requests import callers
+from enforcer.util.escape import for_terminal, from_bytes
 
 _END_S = 35.0  # the end of a mount may never be told; this is longer than any question about it takes
 

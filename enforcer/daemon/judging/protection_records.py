@@ -8,7 +8,7 @@ import logging
 from enforcer.daemon.reporting.recorder import Recorder
 from enforcer.kernel.abi import EventKind, PartKind
 from enforcer.kernel.events import KernelEvent
-from enforcer.model.escape import from_bytes
+from enforcer.util.escape import from_bytes
 
 log = logging.getLogger(__name__)
 AGAIN_NS = 10_000_000_000

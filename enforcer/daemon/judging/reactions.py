@@ -15,22 +15,22 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import NamedTuple
 
-from enforcer.cluster import claims
+from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.checks.outdated_stacks import OutdatedWatch
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.known import Known
+from enforcer.daemon.devices.outdated_stacks import REMEDY
 from enforcer.daemon.judging.protection_records import ProtectionRecords
+from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.reporting.recorder import Recorder
+from enforcer.daemon.requests import callers
 from enforcer.kernel.abi import Alarm, EventFlag, EventKind, GuardState, Op
 from enforcer.kernel.events import KernelEvent
-from enforcer.model.escape import from_bytes
+from enforcer.model.disks.resource import DevNum, UseKind
 from enforcer.model.intent import DENIED, Caller, Effect, Intent, Judged, Source, Verdict
 from enforcer.model.lease import HeldLease, Liveness
-from enforcer.model.resource import DevNum, UseKind
-from enforcer.workflow._outdated.watch import OutdatedWatch
-from enforcer.workflow.current_policy import CurrentPolicy
-from enforcer.workflow.disks._outdated_stacks import REMEDY
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.known import Known
-from enforcer.workflow.leasing.leases import Leases
-from enforcer.workflow.requests import callers
+from enforcer.stores import claims
+from enforcer.util.escape import from_bytes
 
 log = logging.getLogger(__name__)
 _WHY = {

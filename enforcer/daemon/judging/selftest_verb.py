@@ -5,14 +5,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.reporting.recorder import Recorder
 from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import KernelEvent
-from enforcer.model.errors import UsageError
+from enforcer.model.disks.resource import DevNum
 from enforcer.model.intent import Effect
-from enforcer.model.resource import DevNum
 from enforcer.settings import Paths
-from enforcer.workflow.disks.devices import Devices
+from enforcer.util.errors import UsageError
 
 _REFUSALS = (EventKind.GUARD_REFUSED, EventKind.ALARM, EventKind.NO_ANSWER)
 _MOUNTS = (EventKind.MOUNT_DONE, EventKind.UMOUNT)

@@ -11,14 +11,14 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from enforcer.cluster.kubernetes.waiting_pods import Waiting, keys_in_names, with_key
 from enforcer.daemon.kubernetes.pod_notes import Note
-from enforcer.model.errors import StoreUnavailable
+from enforcer.daemon.leases.leases import Leases
+from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.intent import Effect, Intent, Verdict
 from enforcer.model.lease import CLAIM
-from enforcer.model.resource import Mode, ResourceId
 from enforcer.model.workload import Workload
-from enforcer.workflow.leasing.leases import Leases
+from enforcer.stores.kubernetes.workloads.waiting_pods import Waiting, keys_in_names, with_key
+from enforcer.util.errors import StoreUnavailable
 
 log = logging.getLogger(__name__)
 _PAUSE_S = 1.0  # after each round, which lists this node's pods once at most

@@ -5,15 +5,15 @@ from __future__ import annotations
 
 import logging
 
-from enforcer.cluster.kubernetes.api import Api
-from enforcer.cluster.kubernetes.node_label import LABEL, set_label, take_off
-from enforcer.daemon.kubernetes._own_boot import OwnBoot
-from enforcer.model.clock import boot_ns
+from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.base.ticks import tick
+from enforcer.daemon.kubernetes.own_boot import OwnBoot
 from enforcer.model.deadlines import ROUND_S, SECOND_NS
-from enforcer.model.errors import EnforcerError
 from enforcer.policy.rules import MultiAttached, Policy, RuleMode
-from enforcer.workflow.current_policy import CurrentPolicy
-from enforcer.workflow.ticks import tick
+from enforcer.stores.kubernetes.connection.api import Api
+from enforcer.stores.kubernetes.nodes.node_label import LABEL, set_label, take_off
+from enforcer.util.clock import boot_ns
+from enforcer.util.errors import EnforcerError
 
 log = logging.getLogger(__name__)
 _CHECK_S = 30.0  # a kubelet registers a deleted Node again, without the label

@@ -11,16 +11,16 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Mapping
 
-from enforcer.model.clock import boot_ns
-from enforcer.model.errors import StoreUnavailable
+from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.kubernetes.pod_stage import Find
+from enforcer.daemon.leases.leases import Leases
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.kept import KEPT, Cause
 from enforcer.model.lease import POD
-from enforcer.model.resource import ResourceId
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.storage.kubelet_mounts import kubelet_mounts
-from enforcer.workflow.disks.catalogue import KnownDevices
-from enforcer.workflow.leasing.leases import Leases
-from enforcer.workflow.requests.pod_stage import Find
+from enforcer.storage.usage.kubelet_mounts import kubelet_mounts
+from enforcer.util.clock import boot_ns
+from enforcer.util.errors import StoreUnavailable
 
 AGAIN_S = 300.0  # until it looks again for the pod of a mount that has none
 

@@ -14,12 +14,12 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 
-from enforcer.cluster.claims import refusal
-from enforcer.cluster.kubernetes.waiting_pods import Waiting, keys_in_names, with_claim, with_key
-from enforcer.model.errors import StoreUnavailable
+from enforcer.model.disks.resource import UseKind
 from enforcer.model.intent import Effect, Intent, Verdict
 from enforcer.model.lease import CLAIM, HeldLease
-from enforcer.model.resource import UseKind
+from enforcer.stores.claims import refusal
+from enforcer.stores.kubernetes.workloads.waiting_pods import Waiting, keys_in_names, with_claim, with_key
+from enforcer.util.errors import StoreUnavailable
 
 log = logging.getLogger(__name__)
 _PAUSE_S = 5.0  # after each look, which lists this node's pods once

@@ -2,7 +2,7 @@
 """Syncs and stops a filesystem that has outlived its agent's stop, when Pacemaker leaves this node.
 
 Until then, this node's list of uses keeps the others from starting the resource, and a container may go on with its
-copy of the mount. The list goes with Pacemaker. ``cluster/manager/leftover_notes.py`` says how the others wait then.
+copy of the mount. The list goes with Pacemaker. ``cluster/pacemaker/leftover_notes.py`` says how the others wait then.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
-from enforcer.cluster.manager._node_uses import Attribute, encode
-from enforcer.cluster.manager.leftover_notes import SYNC_S
-from enforcer.cluster.manager.leftovers import Filesystems, Standing
+from enforcer.cluster.pacemaker.leftover_notes import SYNC_S
+from enforcer.cluster.pacemaker.leftovers import Filesystems, Standing
+from enforcer.cluster.pacemaker.node_uses import Attribute, encode
+from enforcer.daemon.base.ticks import next_tick, wait_until
+from enforcer.daemon.devices.devices import Devices
 from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import KernelEvent
 from enforcer.model.deadlines import ROUND_S
+from enforcer.model.disks.resource import Device, DevNum
 from enforcer.model.findings import Finding, finding
-from enforcer.model.resource import Device, DevNum
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.ticks import next_tick, wait_until
 
 log = logging.getLogger(__name__)
 _UMOUNT_S = 0.1  # most filesystems have gone by then, and need no look at Pacemaker
@@ -34,7 +34,7 @@ _NOTE_AGAIN_S = 30.0  # a note may get lost
 
 
 class Stopper(Protocol):
-    """See ``leasing/use_stopper.py``."""
+    """See ``takeovers/use_stopper.py``."""
 
     def is_used(self, dev: DevNum) -> bool: ...
 

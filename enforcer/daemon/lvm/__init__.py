@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Leases for the volumes of LVM, and their hand-over to another node."""
+"""Leases for the volumes of LVM groups, and the stages that judge LVM's commands."""

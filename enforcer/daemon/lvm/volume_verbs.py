@@ -6,22 +6,22 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 
-from enforcer.cluster.store import look
-from enforcer.daemon.control import Answer
+from enforcer.daemon.base.portions import in_portions
+from enforcer.daemon.control.server import Answer
+from enforcer.daemon.leases.lease_client import LeaseClient
+from enforcer.daemon.lvm.handovers import Handovers
+from enforcer.daemon.lvm.parts import VolumeParts
 from enforcer.daemon.reporting import report
-from enforcer.model import disk_facts, extents
-from enforcer.model.errors import EnforcerError, UsageError
-from enforcer.model.escape import for_terminal
+from enforcer.model.disks import disk_facts, extents
+from enforcer.model.disks.resource import Device, Resources
+from enforcer.model.disks.volumes import METADATA, VOLUME, is_change, is_volume, lies_on_volumes, volume_name
 from enforcer.model.lease import Handover, HeldLease
-from enforcer.model.resource import Device, Resources
-from enforcer.model.volumes import METADATA, VOLUME, is_change, is_volume, lies_on_volumes, volume_name
-from enforcer.policy import spellings
-from enforcer.storage import names
+from enforcer.policy.checks import spellings
+from enforcer.storage.identity import names
 from enforcer.storage.lvm.metadata import Group, Volume
-from enforcer.workflow.leasing.lease_client import LeaseClient
-from enforcer.workflow.portions import in_portions
-from enforcer.workflow.volumes.handovers import Handovers
-from enforcer.workflow.volumes.parts import VolumeParts
+from enforcer.stores.interface import look
+from enforcer.util.errors import EnforcerError, UsageError
+from enforcer.util.escape import for_terminal
 
 BY_HAND_S = 300  # a person needs longer to begin a migration than a program
 

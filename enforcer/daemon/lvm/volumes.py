@@ -6,18 +6,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
+from enforcer.daemon.leases.lease_client import LeaseClient
+from enforcer.daemon.lvm.handovers import Handovers
+from enforcer.daemon.lvm.hidden_parts import HiddenParts
+from enforcer.daemon.lvm.parts import VolumeParts
+from enforcer.daemon.lvm.volume_changes import VolumeChanges
+from enforcer.daemon.lvm.volume_reloads import VolumeReloads
+from enforcer.daemon.lvm.volume_tables import VolumeTables
+from enforcer.daemon.lvm.volume_uses import VolumeUses
 from enforcer.daemon.lvm.volume_verbs import VolumeVerbs
-from enforcer.storage.guest_managers import GuestManagers
-from enforcer.workflow.leasing.lease_client import LeaseClient
-from enforcer.workflow.requests.agreement import Agreement
-from enforcer.workflow.requests.judge import VolumeStages
-from enforcer.workflow.requests.volume_changes import VolumeChanges
-from enforcer.workflow.requests.volume_reloads import VolumeReloads
-from enforcer.workflow.requests.volume_tables import VolumeTables
-from enforcer.workflow.requests.volume_uses import VolumeUses
-from enforcer.workflow.volumes.handovers import Handovers
-from enforcer.workflow.volumes.hidden_parts import HiddenParts
-from enforcer.workflow.volumes.parts import VolumeParts
+from enforcer.daemon.requests.judge import VolumeStages
+from enforcer.daemon.requests.stages.agreement import Agreement
+from enforcer.storage.guests.managers import GuestManagers
 
 
 class Volumes:

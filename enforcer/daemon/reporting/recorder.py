@@ -18,19 +18,19 @@ from enforcer.audit import record as audit_record
 from enforcer.audit import tell
 from enforcer.audit.buildid import BuildIds, Pending
 from enforcer.audit.journal import Journal
-from enforcer.audit.view import Record
+from enforcer.audit.read.view import Record
 from enforcer.audit.writer import AuditLog
-from enforcer.daemon.reporting._command_notes import wait_for_command
-from enforcer.daemon.reporting._commands import login_for
-from enforcer.daemon.reporting._earlier_runs import EventNumbers
+from enforcer.daemon.control.command_users import login_for
+from enforcer.daemon.reporting.command_notes import wait_for_command
+from enforcer.daemon.reporting.earlier_runs import EventNumbers
 from enforcer.daemon.reporting.tally import Tally
+from enforcer.daemon.requests.stages import self_test
 from enforcer.kernel.selftest import RECORD
-from enforcer.linux.accounts import group_id
+from enforcer.linux.processes.accounts import group_id
+from enforcer.model.disks.resource import DevNum, UseKind
 from enforcer.model.intent import Effect, Intent, Verdict
 from enforcer.model.lease import Holder
-from enforcer.model.resource import DevNum, UseKind
 from enforcer.settings import Settings
-from enforcer.workflow.requests import self_test
 
 log = logging.getLogger(__name__)
 MOST_TELLING = 16

@@ -10,26 +10,26 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import NamedTuple
 
-from enforcer.cluster import terms
-from enforcer.cluster._offers import offered
-from enforcer.cluster.board import DoubleUse
-from enforcer.cluster.claims import why_unproven
-from enforcer.cluster.identity import read_tiers
+from enforcer.daemon.devices.guard.grips import Hold
+from enforcer.daemon.devices.known import Known
+from enforcer.daemon.devices.peers.stack_names import by_stack, disk_of
+from enforcer.daemon.leases.leases import Leases
+from enforcer.daemon.leases.release.kept_leases import KeptLeases, sentence
 from enforcer.kernel.abi import GuardState
 from enforcer.kernel.tables import Tables
-from enforcer.lost.files import read_beat, revoker_trouble
-from enforcer.model._fenced_nodes import FencedNodes
-from enforcer.model.disk_facts import read
-from enforcer.model.escape import for_terminal
+from enforcer.model.disks.disk_facts import read
+from enforcer.model.disks.resource import GIVE_A_NAME
+from enforcer.model.fenced_nodes import FencedNodes
 from enforcer.model.guarantee import Ready
 from enforcer.model.lease import UNREADABLE, HeldLease, Lease, Liveness, NodeRecord
 from enforcer.model.lease_names import name_of
-from enforcer.model.resource import GIVE_A_NAME
-from enforcer.workflow.disks._stack_names import by_stack, disk_of
-from enforcer.workflow.disks.grips import Hold
-from enforcer.workflow.disks.known import Known
-from enforcer.workflow.leasing.kept_leases import KeptLeases, sentence
-from enforcer.workflow.leasing.leases import Leases
+from enforcer.node.files import read_beat, revoker_trouble
+from enforcer.node.guarantee_offer import offered
+from enforcer.node.identity import read_tiers
+from enforcer.stores import terms
+from enforcer.stores.board import DoubleUse
+from enforcer.stores.claims import why_unproven
+from enforcer.util.escape import for_terminal
 
 
 def lease(held: HeldLease) -> dict[str, object]:

@@ -7,20 +7,20 @@ import asyncio
 import contextlib
 from collections.abc import Iterable, Sequence
 
+from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.peers.other_names import DRBD, GIVEN
 from enforcer.daemon.standby.stacks import HeldStack
-from enforcer.model.disk_content import is_content_name
-from enforcer.model.disk_facts import Published
+from enforcer.model.disks.disk_content import is_content_name
+from enforcer.model.disks.disk_facts import Published
+from enforcer.model.disks.resource import Device, DevNum
+from enforcer.model.disks.volumes import is_volume, volume_name
 from enforcer.model.findings import some
 from enforcer.model.lease import Lease
 from enforcer.model.obstacles import Cause, Obstacle
-from enforcer.model.resource import Device, DevNum
-from enforcer.model.volumes import is_volume, volume_name
 from enforcer.policy.match import Answer, match_device, rules_about_device
 from enforcer.storage import paths, sysfs
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.workflow.current_policy import CurrentPolicy
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.other_names import DRBD, GIVEN
 
 
 def ways_to(devices: Devices, lease: Lease) -> list[Device]:

@@ -8,20 +8,20 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
+from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.requests.callers import SYSCALLS
+from enforcer.daemon.requests.request import Entry, Request, Stage
+from enforcer.daemon.requests.stages.policy_stage import PolicyStage
 from enforcer.kernel.abi import AskFlag, Op
+from enforcer.model.disks.resource import Device, UseKind
 from enforcer.model.intent import Caller, Effect, Verdict
 from enforcer.model.lease import Lease
 from enforcer.model.mounted import GuardedMount
 from enforcer.model.obstacles import Cause, Obstacle
-from enforcer.model.resource import Device, UseKind
 from enforcer.policy.match import ON_A_DEVICE, any_mask
 from enforcer.policy.rule import ANYBODY, Match
 from enforcer.policy.rules import Policy, RuleMode, RuleVerdict
-from enforcer.workflow.current_policy import CurrentPolicy
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.requests.callers import SYSCALLS
-from enforcer.workflow.requests.policy_stage import PolicyStage
-from enforcer.workflow.requests.request import Entry, Request, Stage
 
 _OPS = {UseKind.MOUNT: Op.SB_MOUNT, UseKind.DM_LOAD: Op.FILE_IOCTL}
 _Widen = Callable[[Match], Match]

@@ -6,10 +6,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
-from enforcer.cluster.mount_board import MountBoard
-from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Lease
 from enforcer.model.mounted import GuardedMount
+from enforcer.stores.mount_board import MountBoard
+from enforcer.util.errors import EnforcerError
 
 _BOARD_S = 5.0
 

@@ -11,18 +11,18 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from enforcer.daemon.base.portions import in_portions
+from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.standby.disks import StackDisks, ways_to
 from enforcer.daemon.standby.dry_run import DryRun
 from enforcer.daemon.standby.holder_mounts import HolderMounts
 from enforcer.daemon.standby.stacks import HeldStack, held_by_others
 from enforcer.daemon.standby.stuck_maps import StuckMaps
 from enforcer.daemon.standby.takeovers import EVERY_NS, Takeovers
-from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.lease import HeldLease
 from enforcer.model.obstacles import Obstacle
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.portions import in_portions
+from enforcer.util.clock import boot_ns
 
 log = logging.getLogger(__name__)
 _FOUND_NS = 30 * SECOND_NS  # until an obstacle is checked again: no event tells that a path is back

@@ -6,11 +6,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from enforcer.daemon.leases.grant.adoption import is_disk
+from enforcer.model.disks.pools import is_pool, pools_in
+from enforcer.model.disks.resource import Mode
+from enforcer.model.disks.volumes import is_change
 from enforcer.model.lease import TAKEN_OVER, HeldLease, Lease
-from enforcer.model.pools import is_pool, pools_in
-from enforcer.model.resource import Mode
-from enforcer.model.volumes import is_change
-from enforcer.workflow.leasing.adoption import is_disk
 
 
 @dataclass(frozen=True, slots=True)

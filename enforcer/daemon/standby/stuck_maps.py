@@ -6,16 +6,16 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from shlex import quote
 
+from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.lvm.comparison import plain_volume
+from enforcer.daemon.lvm.idle_maps import Left
+from enforcer.daemon.lvm.old_maps import Behind
 from enforcer.daemon.standby.stacks import HeldStack
+from enforcer.model.disks.resource import DevNum, ResourceId
+from enforcer.model.disks.volumes import VOLUME
 from enforcer.model.obstacles import Cause, Obstacle
-from enforcer.model.resource import DevNum, ResourceId
-from enforcer.model.volumes import VOLUME
-from enforcer.storage import names
+from enforcer.storage.identity import names
 from enforcer.storage.lvm import tables
-from enforcer.workflow.disks.catalogue import KnownDevices
-from enforcer.workflow.volumes.comparison import plain_volume
-from enforcer.workflow.volumes.idle_maps import Left
-from enforcer.workflow.volumes.old_maps import Behind
 
 
 class StuckMaps:

@@ -5,23 +5,23 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from enforcer.model.clock import boot_ns
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.reserved_luns import ReservedLuns
+from enforcer.daemon.reservations.hidden_paths import Unreservable
+from enforcer.daemon.reservations.lease_reservations import Reservations
+from enforcer.daemon.reservations.lun_ports import LunPorts
+from enforcer.daemon.reservations.membership import Membership
+from enforcer.daemon.reservations.named import is_named
 from enforcer.model.deadlines import SECOND_NS
-from enforcer.model.errors import EnforcerError
+from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.findings import finding, ranked
 from enforcer.model.lease import Guarantee, Lease
 from enforcer.model.obstacles import Cause, Obstacle
-from enforcer.model.resource import Mode, ResourceId
-from enforcer.model.roster import boot_of
+from enforcer.model.reservations.roster import boot_of
 from enforcer.settings import Settings
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.reserved_luns import ReservedLuns
-from enforcer.workflow.reservations._hidden_paths import Unreservable
-from enforcer.workflow.reservations._named import is_named
-from enforcer.workflow.reservations.lease_reservations import Reservations
-from enforcer.workflow.reservations.lun_ports import LunPorts
-from enforcer.workflow.reservations.membership import Membership
+from enforcer.util.clock import boot_ns
+from enforcer.util.errors import EnforcerError
 
 EVERY_NS = 600 * SECOND_NS  # between two checks of a disk that has no obstacle
 _UNFIT_NS = 2 * SECOND_NS  # so that the next check asks again

@@ -16,13 +16,13 @@ from enforcer.install import layout
 from enforcer.install.kubernetes import kubelet
 from enforcer.install.kubernetes.kubeconfig import Access
 from enforcer.install.pair import settings_file
-from enforcer.linux import atomic_file
-from enforcer.model.errors import BadConfiguration
+from enforcer.linux.files import atomic_file
 from enforcer.policy import parse
 from enforcer.policy.document import Problem, parse_bytes, read_bytes
-from enforcer.policy.generate import LEASE_DEFAULTS, LENIENT_DEFAULTS
+from enforcer.policy.editing.generate import LEASE_DEFAULTS, LENIENT_DEFAULTS
 from enforcer.policy.rules import Defaults, Policy
 from enforcer.settings import SETTINGS, Settings, SettingsErrors, Store, StoreKind
+from enforcer.util.errors import BadConfiguration
 
 TIMES = {"ttl": "40s", "renew": "10s"}  # as a kubelet renews its own Lease
 ORDER = "etc/systemd/system/enforcerd.service.d/20-kubelet.conf"

@@ -16,10 +16,10 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from shlex import quote
 
-from enforcer.cluster import _certificates
-from enforcer.cluster.kubernetes.exec_plugin import TOKEN
 from enforcer.install.kubernetes import plugin
-from enforcer.model.errors import BadConfiguration, PrerequisiteMissing
+from enforcer.stores.http import certificates
+from enforcer.stores.kubernetes.connection.exec_plugin import TOKEN
+from enforcer.util.errors import BadConfiguration, PrerequisiteMissing
 
 MOST_BYTES = 1 << 20
 _NODE = "system:node:"
@@ -186,7 +186,7 @@ def _without_proof(file: Path, user: Table) -> BadConfiguration:
 
 def _node(file: Path, cert: Pem) -> str:
     try:
-        user, groups = _certificates.identity(cert if isinstance(cert, bytes) else _content(cert)[0])
+        user, groups = certificates.identity(cert if isinstance(cert, bytes) else _content(cert)[0])
     except ValueError:
         what = cert if isinstance(cert, Path) else f"client-certificate-data in {file}"
         raise BadConfiguration(f"{what} holds no certificate", hint=_KUBELETS) from None

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from enforcer.model.errors import PrerequisiteMissing, UsageError
+from enforcer.util.errors import PrerequisiteMissing, UsageError
 
 PLACES = (
     "etc/kubernetes/kubelet.conf",  # kubeadm

@@ -9,11 +9,11 @@ from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from enforcer.cluster.kubernetes.exec_plugin import PATH, Plugin
-from enforcer.model.errors import BadConfiguration, PrerequisiteMissing
-from enforcer.model.escape import for_terminal
-from enforcer.model.left_out import only_program
-from enforcer.model.programs import untrusted
+from enforcer.linux.processes.trusted_programs import untrusted
+from enforcer.stores.kubernetes.connection.exec_plugin import PATH, Plugin
+from enforcer.util.errors import BadConfiguration, PrerequisiteMissing
+from enforcer.util.escape import for_terminal
+from enforcer.util.redact import only_program
 
 _EXTENSION = "client.authentication.k8s.io/exec"
 

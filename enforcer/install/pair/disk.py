@@ -9,13 +9,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from shlex import quote
 
-from enforcer.cluster.sanlock import records
-from enforcer.cluster.sanlock.area import Area, Delta
-from enforcer.install.pair import _links
-from enforcer.model.errors import EnforcerError, UsageError
+from enforcer.install.pair import links as pair_links
+from enforcer.model.disks.resource import Device
 from enforcer.model.lease import Lease, NodeRecord
-from enforcer.model.resource import Device
 from enforcer.policy.lun_masks import LunMasks
+from enforcer.stores.sanlock import records
+from enforcer.stores.sanlock.area import Area, Delta
+from enforcer.util.errors import EnforcerError, UsageError
 
 FIRST_HOST = 1
 
@@ -39,9 +39,9 @@ def check_place(disk: Device, devices: Sequence[Device], masks: Sequence[str]) -
 
 def lasting_name(typed: str, disk: Device, root: Path = Path("/")) -> str:
     """Find a name that means the same disk after a reboot, and never one of its paths. With a WWN, no copy has it."""
-    if own := _links.own_link(f"/dev/{disk.name}", root):
+    if own := pair_links.own_link(f"/dev/{disk.name}", root):
         return own
-    links = _links.names(f"/dev/{disk.name}", root)
+    links = pair_links.names(f"/dev/{disk.name}", root)
     of_map = [name for name in links if name.startswith("dm-uuid-")]
     if of_map and not typed.startswith(("/dev/mapper/", "/dev/disk/by-id/dm-")):
         return f"/dev/disk/by-id/{of_map[0]}"

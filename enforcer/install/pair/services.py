@@ -10,12 +10,12 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from enforcer.install import _sanlock_name, units
-from enforcer.install.pair import _watchdogs
+from enforcer.install.pair import watchdogs
 from enforcer.install.pair.settings_file import Edit
-from enforcer.linux import run
 from enforcer.linux.distribution import text_of
-from enforcer.model import _pasted
-from enforcer.model.errors import EnforcerError, PrerequisiteMissing
+from enforcer.linux.processes import run
+from enforcer.util import pasted as util_pasted
+from enforcer.util.errors import EnforcerError, PrerequisiteMissing
 
 Command = tuple[str, ...]
 Runner = Callable[[Sequence[str]], tuple[int, str]]  # exit code and output
@@ -81,7 +81,7 @@ class Services:
                 hint = f"systemctl unmask {name}" if state == "masked" else install
                 raise PrerequisiteMissing(f"the unit {name} is {state}", hint=hint)
         has_sbd = self._runner(("systemctl", "is-enabled", "sbd")) == (0, "enabled")
-        taken = _watchdogs.check(self._root, has_sbd=has_sbd, wdmd_unit=self._runner(("systemctl", "cat", "wdmd"))[1])
+        taken = watchdogs.check(self._root, has_sbd=has_sbd, wdmd_unit=self._runner(("systemctl", "cat", "wdmd"))[1])
         if self._root == Path("/") and units.has_systemd() and (bound := units.requiring("enforcerd")):
             raise EnforcerError(f"a restart of enforcerd would restart {bound[0]} too", hint=units.NOT_REQUIRES)
         return self._softdog_warning(taken)
@@ -108,9 +108,9 @@ class Services:
         lines = tuple(found.expand(r"\g<1>1\2") for found in _WATCHDOG_OFF.finditer(text))
         if not lines:
             return None
-        if pasted := _pasted.outside_comments(file.read_text("utf-8-sig")):
+        if pasted := util_pasted.outside_comments(file.read_text("utf-8-sig")):
             line, odd = pasted
-            raise EnforcerError(f"{file}:{line} has {_pasted.named(odd)}", hint=_pasted.remedy(odd))
+            raise EnforcerError(f"{file}:{line} has {util_pasted.named(odd)}", hint=util_pasted.remedy(odd))
         edited = _WATCHDOG_OFF.sub(r"\g<1>1\2", text)
         if _WATCHDOG_OFF.search(edited):
             raise EnforcerError(f"{file} cannot be edited safely", hint="take each -w 0 out of it, and run this again")

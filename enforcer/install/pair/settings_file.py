@@ -16,11 +16,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from enforcer import settings
-from enforcer.linux import atomic_file, distribution
-from enforcer.model.errors import BadConfiguration, PrerequisiteMissing
+from enforcer.linux import distribution
+from enforcer.linux.files import atomic_file
 from enforcer.policy.document import Document, byte_order_mark, parse_bytes
 from enforcer.policy.fields import show_duration
 from enforcer.settings import SETTINGS, Settings, SettingsErrors
+from enforcer.util.errors import BadConfiguration, PrerequisiteMissing
 
 if TYPE_CHECKING:
     from tomlkit import TOMLDocument

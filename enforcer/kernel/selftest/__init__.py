@@ -10,7 +10,7 @@ from __future__ import annotations
 import errno
 
 from enforcer.kernel.abi import Op
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 
 BY_DAEMON = {
     Op.SB_MOUNT: errno.EL2HLT,

@@ -18,11 +18,12 @@ from enforcer.kernel.abi import Op
 from enforcer.kernel.selftest import BY_DAEMON, BY_TABLE, SCRATCH, ways
 from enforcer.kernel.selftest.calls import closed, libc
 from enforcer.kernel.selftest.ways import WAYS, Absent, Subject, Way
-from enforcer.linux import distribution, yama
+from enforcer.linux import distribution
 from enforcer.linux.descriptors import memfd_create
-from enforcer.model.clock import boot_ns
-from enforcer.model.errors import EnforcerError, PrerequisiteMissing
-from enforcer.model.resource import DevNum
+from enforcer.linux.processes import yama
+from enforcer.model.disks.resource import DevNum
+from enforcer.util.clock import boot_ns
+from enforcer.util.errors import EnforcerError, PrerequisiteMissing
 
 _BYTES = 1 << 20
 _CLONE_NEWNS, _ALL_SLAVE = 0x20000, 0x4000 | 1 << 19  # as a slave it keeps no mount that the host ends meanwhile

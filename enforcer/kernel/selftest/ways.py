@@ -22,7 +22,7 @@ from pathlib import Path
 from enforcer.kernel.abi import Op
 from enforcer.kernel.selftest import BY_DAEMON, BY_TABLE, SCRATCH, calls
 from enforcer.kernel.selftest.calls import AT_FDCWD, closed, libc
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 
 MS_RDONLY, _MS_REMOUNT, MNT_DETACH = 1, 32, 2
 _SET_FLAG, _SET_STRING, _CREATE, _RECONFIGURE, _CREATE_EXCL = 0, 1, 6, 7, 8

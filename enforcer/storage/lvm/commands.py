@@ -11,7 +11,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 
-from enforcer.storage import names
+from enforcer.storage.identity import names
 from enforcer.storage.lvm import options
 from enforcer.storage.lvm.metadata import Group, Volume
 from enforcer.storage.lvm.options import Line, NotUnderstood

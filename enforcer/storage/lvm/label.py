@@ -13,8 +13,8 @@ import zlib
 from functools import lru_cache
 from typing import NamedTuple
 
-from enforcer.model.escape import from_bytes
-from enforcer.storage.vetoes.marks import Damaged, Read
+from enforcer.storage.marks.marks import Damaged, Read
+from enforcer.util.escape import from_bytes
 
 MAX_AREAS = 4
 _SECTOR, _LABEL_SECTORS, _MDA_HEADER = 512, 4, 512  # LABEL_SCAN_SECTORS; MDA_HEADER_SIZE

@@ -7,10 +7,11 @@ from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
-from enforcer.model.resource import DevNum, ResourceId
-from enforcer.storage import dmtable, names
+from enforcer.model.disks.resource import DevNum, ResourceId
+from enforcer.storage import dmtable
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.dmtable import DmTarget
+from enforcer.storage.identity import names
 
 
 @dataclass(frozen=True, slots=True)

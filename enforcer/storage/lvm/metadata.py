@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from enforcer.model.errors import EnforcerError
+from enforcer.util.errors import EnforcerError
 
 _STRING = r'"(?:[^"\\]|\\.)*+"'
 _ITEM = re.compile(

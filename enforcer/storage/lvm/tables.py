@@ -12,12 +12,12 @@ from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from enforcer.model.extents import Extents, union
-from enforcer.model.resource import Device, DevNum
-from enforcer.model.volumes import volume_name
+from enforcer.model.disks.extents import Extents, union
+from enforcer.model.disks.resource import Device, DevNum
+from enforcer.model.disks.volumes import volume_name
 from enforcer.storage.dmtable import DmTarget, split_args
+from enforcer.storage.identity.names import LvmUuid, lvm_names
 from enforcer.storage.lvm.metadata import Group, Segment, Volume
-from enforcer.storage.names import LvmUuid, lvm_names
 
 _NOWHERE = frozenset({"error", "zero"})
 _PASSIVE = _NOWHERE | {"linear", "striped"}

@@ -6,8 +6,8 @@ from __future__ import annotations
 from pathlib import Path
 from uuid import UUID
 
-from enforcer.model.pools import Pool, PoolKind
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.pools import Pool, PoolKind
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage import sysfs
 
 

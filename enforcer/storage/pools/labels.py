@@ -12,14 +12,15 @@ import struct
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from enforcer.model.escape import from_bytes
-from enforcer.model.pools import Pool, PoolKind
-from enforcer.model.resource import DevNum
-from enforcer.storage import superblocks, sysfs
+from enforcer.model.disks.pools import Pool, PoolKind
+from enforcer.model.disks.resource import DevNum
+from enforcer.storage import sysfs
 from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.filesystems import superblocks
 from enforcer.storage.paths import readable
 from enforcer.storage.pools import nvlist
 from enforcer.storage.pools.zfs import zfs_pool
+from enforcer.util.escape import from_bytes
 
 _Read = Callable[[int, int], bytes]  # offset and length
 

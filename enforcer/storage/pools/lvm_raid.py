@@ -3,11 +3,11 @@
 
 from __future__ import annotations
 
-from enforcer.model.pools import Pool, PoolKind
-from enforcer.model.resource import Device
-from enforcer.model.volumes import lies_on_volumes
-from enforcer.storage import names
+from enforcer.model.disks.pools import Pool, PoolKind
+from enforcer.model.disks.resource import Device
+from enforcer.model.disks.volumes import lies_on_volumes
 from enforcer.storage.dmtable import DmTable
+from enforcer.storage.identity import names
 
 
 def is_raid_leg(device: Device) -> bool:

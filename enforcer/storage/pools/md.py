@@ -7,8 +7,8 @@ import re
 import struct
 from pathlib import Path
 
-from enforcer.model.pools import Pool, PoolKind
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.pools import Pool, PoolKind
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage import sysfs
 
 _MEMBER = re.compile(r"(\S+)\[\d+\]")

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from functools import partial
 
-from enforcer.model.pools import Pool, PoolKind
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.pools import Pool, PoolKind
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage import mounts, sysfs
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.in_time import InTime

@@ -18,10 +18,10 @@ from dataclasses import dataclass
 from enum import IntEnum
 from pathlib import Path
 
-from enforcer.model.escape import from_bytes
-from enforcer.model.pools import Pool, PoolKind
+from enforcer.model.disks.pools import Pool, PoolKind
 from enforcer.storage.pools import nvlist
 from enforcer.storage.pools.nvlist import Nvlist
+from enforcer.util.escape import from_bytes
 
 _CONFIGS = 0x5A04
 _STATS = 0x5A05

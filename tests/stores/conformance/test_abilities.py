@@ -14,19 +14,21 @@ from lab_asking import play
 from lab_cluster import Cluster, Node, until
 
 import enforcer
-from enforcer.cluster.attendance import Attendance, Attended
-from enforcer.cluster.board import DoubleUse, HasBoard, TellsUses
-from enforcer.cluster.etcd import joining
-from enforcer.cluster.etcd import rebuild as etcd_rebuild
-from enforcer.cluster.etcd.api import KnowsThePast
-from enforcer.cluster.etcd.client import EtcdClient
-from enforcer.cluster.etcd.same_cluster import SameCluster
-from enforcer.cluster.kubernetes import rebuild as kubernetes_rebuild
-from enforcer.cluster.mount_board import HasMountBoard
-from enforcer.cluster.rebuilding import HasRebuilder, Report
-from enforcer.cluster.retiring import Retires
-from enforcer.cluster.rosters import HasRosters
-from enforcer.cluster.store import (
+from enforcer.model.clean_release import CleanRelease
+from enforcer.model.disks.disk_facts import Published, UnleasedUse
+from enforcer.model.disks.resource import Mode, ResourceId
+from enforcer.model.lease import Denied, Standing
+from enforcer.model.mounted import GuardedMount, MountedBy
+from enforcer.model.reservations.roster import Member, Role
+from enforcer.settings import StoreKind
+from enforcer.stores.attendance import Attendance, Attended
+from enforcer.stores.board import DoubleUse, HasBoard, TellsUses
+from enforcer.stores.etcd import joining
+from enforcer.stores.etcd import rebuild as etcd_rebuild
+from enforcer.stores.etcd.connection.api import KnowsThePast
+from enforcer.stores.etcd.connection.client import EtcdClient
+from enforcer.stores.etcd.same_cluster import SameCluster
+from enforcer.stores.interface import (
     CanBeFull,
     FindsUses,
     ForgetsGrants,
@@ -40,14 +42,12 @@ from enforcer.cluster.store import (
     TellsStarts,
     look,
 )
-from enforcer.model.clean_release import CleanRelease
-from enforcer.model.disk_facts import Published, UnleasedUse
-from enforcer.model.errors import LeaseLost, StoreStopped
-from enforcer.model.lease import Denied, Standing
-from enforcer.model.mounted import GuardedMount, MountedBy
-from enforcer.model.resource import Mode, ResourceId
-from enforcer.model.roster import Member, Role
-from enforcer.settings import StoreKind
+from enforcer.stores.kubernetes import rebuild as kubernetes_rebuild
+from enforcer.stores.mount_board import HasMountBoard
+from enforcer.stores.rebuilding import HasRebuilder, Report
+from enforcer.stores.retiring import Retires
+from enforcer.stores.rosters import HasRosters
+from enforcer.util.errors import LeaseLost, StoreStopped
 
 SOURCE = Path(enforcer.__file__).parent
 PAGE = Path(__file__).parents[3] / "docs/design.md"
@@ -198,7 +198,7 @@ async def a_node_has_watched_after_a_ttl(c: Cluster, _place: Path) -> None:
 
 
 async def a_node_with_a_session_is_not_starting(c: Cluster, _place: Path) -> None:
-    """tests/simulation/test_dead_holders.py has a node that is."""
+    """tests/simulation/fencing/test_dead_holders.py has a node that is."""
     one, _ = await pair(c)
     assert await one.store.starting_boot("node-2") == ""
 

@@ -10,12 +10,12 @@ import pytest
 from lab_asking import play
 from lab_late import kept_back
 
-from enforcer.cluster.etcd.api import Etcd, put
-from enforcer.cluster.etcd.records import Layout, write_value
+from enforcer.daemon.checks.clean_releases import CleanReleases
 from enforcer.model.clean_release import CleanRelease
-from enforcer.model.errors import LeaseLost
-from enforcer.model.resource import ResourceId
-from enforcer.workflow.disks.clean_releases import CleanReleases
+from enforcer.model.disks.resource import ResourceId
+from enforcer.stores.etcd.connection.api import Etcd, put
+from enforcer.stores.etcd.records import Layout, write_value
+from enforcer.util.errors import LeaseLost
 
 
 def record(name):

@@ -16,16 +16,16 @@ from released_versions import V0_6, unpacked
 from test_fenced_peers import Machine as WholeMachine
 from test_peer_states import stack  # noqa: F401, a fixture
 
-from enforcer.cluster import machine
-from enforcer.cluster.etcd.api import Etcd, get_prefix, put
-from enforcer.cluster.etcd.client import EtcdClient
-from enforcer.cluster.etcd.records import Layout
-from enforcer.cluster.etcd.session import EtcdSession
-from enforcer.cluster.etcd.store import EtcdStore
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted, Holder
-from enforcer.model.resource import ResourceId
-from tools.lab.backups import Backup
-from tools.lab.etcd import EtcdServer
+from enforcer.node import machine
+from enforcer.stores.etcd.connection.api import Etcd, get_prefix, put
+from enforcer.stores.etcd.connection.client import EtcdClient
+from enforcer.stores.etcd.records import Layout
+from enforcer.stores.etcd.session import EtcdSession
+from enforcer.stores.etcd.store import EtcdStore
+from tools.lab.servers.backups import Backup
+from tools.lab.servers.etcd import EtcdServer
 
 DISK = frozenset({Claim(ResourceId("a"))})
 

@@ -14,17 +14,17 @@ from lab_day import answer, enforcer
 from lab_waiting import LONG_S
 from test_peer_states import LUN, Whole
 
-from enforcer.cluster.claims import all_readable
-from enforcer.cluster.etcd.api import Etcd, delete, put
-from enforcer.cluster.etcd.client import EtcdClient
-from enforcer.cluster.etcd.records import Layout, write_seen
-from enforcer.cluster.store import look_nearby
-from enforcer.model.clock import boot_ns
-from enforcer.model.disk_facts import Published, UnleasedUse
-from enforcer.model.errors import EnforcerError
+from enforcer.daemon.leases.grant.peer_uses import PeerUses
+from enforcer.model.disks.disk_facts import Published, UnleasedUse
+from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Denied, Holder, Liveness
-from enforcer.model.resource import Mode, ResourceId
-from enforcer.workflow.leasing._peer_uses import PeerUses
+from enforcer.stores.claims import all_readable
+from enforcer.stores.etcd.connection.api import Etcd, delete, put
+from enforcer.stores.etcd.connection.client import EtcdClient
+from enforcer.stores.etcd.records import Layout, write_seen
+from enforcer.stores.interface import look_nearby
+from enforcer.util.clock import boot_ns
+from enforcer.util.errors import EnforcerError
 from tools.lab import pace
 
 TOLD = Published(frozenset("abc"), uses=frozenset({UnleasedUse(ResourceId("b"), system=False)})).entries()

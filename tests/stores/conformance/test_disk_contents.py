@@ -8,24 +8,24 @@ import pytest
 from lab_asking import play
 from lab_cluster import until
 
-from enforcer.cluster.store import TellsNearby
+from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.claims.signs import Signs
 from enforcer.daemon.contents.comparer import Comparer
 from enforcer.daemon.contents.lifetimes import Lifetimes
 from enforcer.daemon.contents.own_disks import OwnDisks
 from enforcer.daemon.contents.stored import RecordFile
 from enforcer.daemon.contents.tracked_disks import TrackedDisks
+from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.health.coverage import Coverage
 from enforcer.daemon.health.report import Report
-from enforcer.daemon.rounds.neighbours import Neighbours
-from enforcer.model.resource import DevNum
+from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.reconcile.neighbours import Neighbours
+from enforcer.daemon.usage.counts import Uses
+from enforcer.model.disks.resource import DevNum
 from enforcer.policy.rules import Policy
-from enforcer.storage.identity import Identities
-from enforcer.storage.system import SystemDevices
-from enforcer.workflow.current_policy import CurrentPolicy
-from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.use_counts import Uses
-from enforcer.workflow.leasing.store_state import StoreState
+from enforcer.storage.identity.resolve import Identities
+from enforcer.storage.identity.system import SystemDevices
+from enforcer.stores.interface import TellsNearby
 from tools.rig import labels
 from tools.rig.disks import SIZE, Disks
 from tools.rig.machine import Machine

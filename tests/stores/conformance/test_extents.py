@@ -7,9 +7,9 @@ import pytest
 from lab_asking import play
 from lab_cluster import Cluster
 
-from enforcer.model import extents
+from enforcer.model.disks import extents
+from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Granted, Handover, Standing
-from enforcer.model.resource import Mode, ResourceId
 
 TO_TWO = Handover("node-2", "boot-of-node-2", "qemu:100")
 

@@ -17,7 +17,7 @@ from lab_waiting import LONG_S
 from released_versions import V0_5, unpacked
 from test_peer_states import LUN, Whole, stack  # noqa: F401, a fixture
 
-from enforcer._planning import this_node
+from enforcer.cli.planning import this_node
 from enforcer.policy import parse
 from enforcer.policy.engine import Facts, guards
 from tools.lab import pace

@@ -9,8 +9,8 @@ import pytest
 from lab_asking import play
 from lab_cluster import Cluster, until
 
+from enforcer.daemon.control.events import Event, News
 from enforcer.daemon.fencing.node_news import NodeNews
-from enforcer.daemon.reporting.news import Event, News
 from enforcer.model.lease import Granted, Liveness
 
 

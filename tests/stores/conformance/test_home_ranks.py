@@ -7,11 +7,11 @@ import pytest
 from lab_asking import play
 from lab_cluster import until
 
-from enforcer._next_boot.homes import Home
-from enforcer.cluster.store import look
+from enforcer.boot.fstab.homes import Home
 from enforcer.daemon.homes import ranks
-from enforcer.model.disk_facts import Published
-from enforcer.model.resource import ResourceId
+from enforcer.model.disks.disk_facts import Published
+from enforcer.model.disks.resource import ResourceId
+from enforcer.stores.interface import look
 
 STACK = SimpleNamespace(key="3f1c0a9be277", disks={ResourceId("a")}, own_luns=set())
 

@@ -8,11 +8,11 @@ from dataclasses import replace
 import pytest
 from lab_asking import play
 
+from enforcer.daemon.leases.grant.joint_grants import MOST_LEASES
 from enforcer.model.clean_release import CleanRelease, Release
-from enforcer.model.errors import LeaseLost
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, Standing
-from enforcer.model.resource import ResourceId
-from enforcer.workflow.leasing.joint_grants import MOST_LEASES
+from enforcer.util.errors import LeaseLost
 
 shared = pytest.mark.parametrize("cluster", ["etcd", "external", "sanlock", "kubernetes"], indirect=True)
 keeping_records = pytest.mark.parametrize("cluster", ["etcd", "sanlock", "kubernetes"], indirect=True)

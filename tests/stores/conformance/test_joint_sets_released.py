@@ -17,7 +17,7 @@ from lab_sanlock import IO_TIMEOUT_S
 from released_versions import V0_6, unpacked
 from test_joint_sets import facts, record, refusers, sectors, shared, take, tokens, volume, with_extents
 
-from enforcer.cluster.store import KeepsCleanReleases
+from enforcer.stores.interface import KeepsCleanReleases
 
 PROGRAM = Path(__file__).parents[1] / "released_volume_node.py"
 

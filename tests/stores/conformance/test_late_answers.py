@@ -5,12 +5,13 @@ import pytest
 from lab_asking import play
 from lab_cluster import Cluster
 
-from enforcer.cluster.etcd import joining, snapshots
-from enforcer.cluster.etcd.api import Etcd
-from enforcer.cluster.etcd.records import Layout
-from enforcer.cluster.kubernetes import session, standing
-from enforcer.model.clock import boot_ns
 from enforcer.model.lease import Guarantee, Liveness
+from enforcer.stores.etcd import joining, snapshots
+from enforcer.stores.etcd.connection.api import Etcd
+from enforcer.stores.etcd.records import Layout
+from enforcer.stores.kubernetes import session
+from enforcer.stores.kubernetes.nodes import standing
+from enforcer.util.clock import boot_ns
 
 
 class Clock:

@@ -10,8 +10,8 @@ import pytest
 from lab_asking import play
 from lab_late import kept_back
 
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted, Handover
-from enforcer.model.resource import ResourceId
 
 TO_TWO = Handover("node-2", "boot-of-node-2", "qemu:100")
 

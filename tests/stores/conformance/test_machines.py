@@ -7,12 +7,12 @@ import pytest
 from lab_asking import play
 from lab_cluster import Cluster, Node
 
-from enforcer.daemon.rounds import former_names
-from enforcer.daemon.rounds.former_names import FormerNames
-from enforcer.model.clock import boot_ns
-from enforcer.model.disk_facts import read
-from enforcer.model.errors import EnforcerError, LeaseLost
+from enforcer.daemon.reconcile import former_names
+from enforcer.daemon.reconcile.former_names import FormerNames
+from enforcer.model.disks.disk_facts import read
 from enforcer.model.lease import Denied, Liveness
+from enforcer.util.clock import boot_ns
+from enforcer.util.errors import EnforcerError, LeaseLost
 
 SHARED = pytest.mark.parametrize("cluster", ["etcd", "external", "sanlock", "kubernetes"], indirect=True)
 ALL = pytest.mark.parametrize("cluster", ["sqlite", "etcd", "external", "sanlock", "kubernetes"], indirect=True)

@@ -10,8 +10,8 @@ import pytest
 from lab_asking import play
 
 from enforcer.model.clean_release import CleanRelease
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted
-from enforcer.model.resource import ResourceId
 from tools.scaling.first_uses import first_uses
 
 MANY = 20  # each: leases of this node, leases of another one, and clean releases

@@ -8,10 +8,10 @@ from typing import Any, cast
 from lab_asking import play
 from lab_cluster import Cluster
 
-from enforcer.daemon.mounted.cluster_mounts import ClusterMounts
+from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.mounts.cluster_mounts import ClusterMounts
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted
-from enforcer.model.resource import ResourceId
-from enforcer.workflow.leasing.store_state import StoreState
 
 FACTS = {"kind": "mount", "fstype": "ext4", "target": "/srv/db", "comm": "mount", "unit": "srv-db.mount", "uid": "0"}
 

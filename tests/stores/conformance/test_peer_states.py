@@ -25,14 +25,14 @@ from lab_waiting import LONG_S
 from released_versions import V0_3, V0_5, V0_6, unpacked
 
 from enforcer import settings
-from enforcer._control_client import Client
-from enforcer.cluster.external import store as external_store
-from enforcer.cluster.sanlock.area import Area
-from enforcer.cluster.sanlock.store import SanlockStore
-from enforcer.daemon import detached
-from enforcer.install._old_store import OldStore
-from enforcer.model.errors import EnforcerError, NotRunning
+from enforcer.daemon.offline import detached
+from enforcer.frontend.control_client import Client
+from enforcer.install.old_store import OldStore
 from enforcer.settings.sections import Change, Identity
+from enforcer.stores.external import store as external_store
+from enforcer.stores.sanlock.area import Area
+from enforcer.stores.sanlock.store import SanlockStore
+from enforcer.util.errors import EnforcerError, NotRunning
 from tools.lab import pace
 from tools.rig import many_luns
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from lab_asking import play
 
+from enforcer.model.disks.pools import Pool, PoolKind, pools_in
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted, Standing
-from enforcer.model.pools import Pool, PoolKind, pools_in
-from enforcer.model.resource import ResourceId
 
 RAID = Pool(PoolKind.LVM, "Ab3" * 16, "vg/books")  # no pool has a longer resource
 

@@ -6,10 +6,10 @@ from __future__ import annotations
 import pytest
 from lab_asking import play
 
+from enforcer.daemon.leases.grant.joint_grants import MOST_LEASES
 from enforcer.model.clean_release import CleanRelease
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim
-from enforcer.model.resource import ResourceId
-from enforcer.workflow.leasing.joint_grants import MOST_LEASES
 
 CLAIMS = [Claim(ResourceId("a", (f"lv-{n}",)), extents=((100 * n, 100),)) for n in range(MOST_LEASES + 3)]
 

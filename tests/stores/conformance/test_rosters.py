@@ -10,9 +10,9 @@ import pytest
 from lab_asking import play
 from lab_cluster import until
 
-from enforcer.model.errors import LeaseLost, StoreUnavailable
 from enforcer.model.lease import Denied, Guarantee, Liveness
-from enforcer.model.roster import Member, Role, Roster, boot_of
+from enforcer.model.reservations.roster import Member, Role, Roster, boot_of
+from enforcer.util.errors import LeaseLost, StoreUnavailable
 
 pytestmark = pytest.mark.parametrize("cluster", ["etcd", "sanlock"], indirect=True)
 A, B = "wwn-0xa", "wwn-0xb"

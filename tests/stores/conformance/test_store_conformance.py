@@ -10,14 +10,14 @@ import pytest
 from lab_asking import play
 from lab_cluster import Cluster
 
+from enforcer.daemon.checks.mark_peers import peers_in
 from enforcer.model import node_state
-from enforcer.model.disk_facts import DiskFacts, Published, read
-from enforcer.model.errors import EnforcerError, LeaseLost
+from enforcer.model.disks.disk_facts import DiskFacts, Published, read
+from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Denied, Granted, Standing
 from enforcer.model.lease_names import name_of, resource_of
 from enforcer.model.node_state import Guard, LunGuard, NodeState
-from enforcer.model.resource import Mode, ResourceId
-from enforcer.workflow.disks._peers import peers_in
+from enforcer.util.errors import EnforcerError, LeaseLost
 
 
 def test_of_many_who_race_for_one_resource_exactly_one_wins(cluster: Cluster) -> None:

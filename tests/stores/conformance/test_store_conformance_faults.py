@@ -18,12 +18,12 @@ from lab_cluster import Node, until
 from lab_engines import ENGINES, WITH_ABSENCES, Absence, Engine
 from lab_sanlock import JOIN_S
 
-from enforcer.cluster import sqlite_store
+from enforcer.daemon.leases.store_state import StoreState
 from enforcer.model import request_clock
-from enforcer.model.errors import LeaseLost, StoreUnavailable
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, Liveness, Standing
-from enforcer.model.resource import ResourceId
-from enforcer.workflow.leasing.store_state import StoreState
+from enforcer.stores import sqlite
+from enforcer.util.errors import LeaseLost, StoreUnavailable
 
 ABSENCES = [
     pytest.param(name, how, id=f"{name}-{how}") for name, kind in WITH_ABSENCES.items() for how in kind.absences
@@ -297,8 +297,8 @@ def test_reads_and_releases_get_the_time_of_their_caller(engine: Engine, monkeyp
         node = await engine.boot("node-1")
         granted = await node.must_take("a")
         with monkeypatch.context() as patch, request_clock.running(60.0):
-            patch.setattr(getattr(engine, "module", sqlite_store), "CALL_S", 1e-6)
-            patch.setattr(sqlite_store.SqliteStore._read, "__defaults__", (1e-6,))
+            patch.setattr(getattr(engine, "module", sqlite), "CALL_S", 1e-6)
+            patch.setattr(sqlite.SqliteStore._read, "__defaults__", (1e-6,))
             assert len(await node.store.leases("a")) == 1
             assert not await node.store.fences()
             assert await node.store.nodes() is not None

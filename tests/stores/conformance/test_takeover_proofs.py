@@ -10,11 +10,11 @@ import pytest
 from lab_asking import play
 from lab_cluster import Cluster, Node
 
-from enforcer.cluster.store import look_nearby
-from enforcer.daemon.leasing.lease_notes import LeaseNotes, Note
-from enforcer.daemon.leasing.takeover_proof import taken_over
-from enforcer.model.resource import ResourceId
-from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.daemon.leases.lease_client import LeaseClient
+from enforcer.daemon.takeovers.lease_notes import LeaseNotes, Note
+from enforcer.daemon.takeovers.takeover_proof import taken_over
+from enforcer.model.disks.resource import ResourceId
+from enforcer.stores.interface import look_nearby
 
 SHARED = pytest.mark.parametrize("cluster", ["etcd", "external", "sanlock", "kubernetes"], indirect=True)
 HELD = ("a", "b/p1", "b/p2", "c")

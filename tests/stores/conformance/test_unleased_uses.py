@@ -10,9 +10,9 @@ from lab_asking import play
 from lab_cluster import until
 from lab_waiting import LONG_S
 
-from enforcer.model.disk_facts import Published, UnleasedUse
-from enforcer.model.resource import Mode, ResourceId
-from enforcer.workflow.leasing._peer_uses import PeerUses
+from enforcer.daemon.leases.grant.peer_uses import PeerUses
+from enforcer.model.disks.disk_facts import Published, UnleasedUse
+from enforcer.model.disks.resource import Mode, ResourceId
 
 
 @pytest.mark.parametrize("cluster", ["etcd", "external", "sanlock", "kubernetes"], indirect=True)

@@ -9,14 +9,14 @@ import pytest
 from lab_asking import play
 from lab_cluster import Cluster, EtcdServer
 
-from enforcer.cluster.board import DoubleUse
-from enforcer.cluster.etcd.api import Etcd, put
-from enforcer.cluster.etcd.board import EtcdBoard
-from enforcer.cluster.etcd.client import EtcdClient
-from enforcer.cluster.etcd.records import Layout
-from enforcer.model.errors import EnforcerError, StoreUnavailable
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Holder
-from enforcer.model.resource import ResourceId
+from enforcer.stores.board import DoubleUse
+from enforcer.stores.etcd.board import EtcdBoard
+from enforcer.stores.etcd.connection.api import Etcd, put
+from enforcer.stores.etcd.connection.client import EtcdClient
+from enforcer.stores.etcd.records import Layout
+from enforcer.util.errors import EnforcerError, StoreUnavailable
 
 TWO = Holder("node-2", "boot-2", "s")
 USE = DoubleUse("node-2", "boot-2", ResourceId("a", ("p1",)), 'sda1 is mounted at "/srv\x1b', ("node-1",))

@@ -12,8 +12,8 @@ import trustme
 
 from enforcer.cli.main import main
 from enforcer.kernel import prerequisites
-from tools.lab.etcd import EtcdServer
-from tools.lab.images import CHECKOUT
+from tools.lab.machines.images import CHECKOUT
+from tools.lab.servers.etcd import EtcdServer
 
 
 @pytest.fixture

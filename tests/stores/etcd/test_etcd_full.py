@@ -13,11 +13,11 @@ from lab_tls import PASSWORD, Secured, b64, secured
 from lab_waiting import LONG_S
 from test_etcd_setup import Host
 
-from enforcer._control_client import Client
-from enforcer.cluster.etcd.access import EtcdAccess
-from enforcer.cluster.etcd.records import Layout
-from enforcer.cluster.etcd.room import EtcdRoom
-from enforcer.model.errors import StoreFull
+from enforcer.frontend.control_client import Client
+from enforcer.stores.etcd.connection.access import EtcdAccess
+from enforcer.stores.etcd.records import Layout
+from enforcer.stores.etcd.room import EtcdRoom
+from enforcer.util.errors import StoreFull
 from tools.lab import debian_etcd, pace
 
 

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 from lab_cluster import EtcdServer
 
-from enforcer.cluster.etcd.api import Etcd, get, put
-from enforcer.cluster.etcd.client import EtcdClient
-from enforcer.cluster.etcd.same_cluster import FILE, LOCK, SameCluster
-from enforcer.model.errors import StoreUnavailable
-from tools.lab.etcd import EtcdServer as Members
+from enforcer.stores.etcd.connection.api import Etcd, get, put
+from enforcer.stores.etcd.connection.client import EtcdClient
+from enforcer.stores.etcd.same_cluster import FILE, LOCK, SameCluster
+from enforcer.util.errors import StoreUnavailable
+from tools.lab.servers.etcd import EtcdServer as Members
 
 
 def test_a_real_etcd_is_remembered(tmp_path: Path, etcd: EtcdServer) -> None:

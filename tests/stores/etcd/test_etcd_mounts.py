@@ -7,15 +7,15 @@ from typing import Any, cast
 
 from lab_asking import play
 from lab_cluster import Cluster, Node
-from test_etcd_many_nodes import FEW, KIB, ask, costs, quiet
 from test_etcd_upgrade import OldNode, share
 
-from enforcer.cluster.etcd.api import delete
-from enforcer.cluster.etcd.mount_board import EtcdMountBoard
-from enforcer.cluster.etcd.store import EtcdStore
-from enforcer.daemon.mounted.cluster_mounts import ClusterMounts
+from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.mounts.cluster_mounts import ClusterMounts
 from enforcer.model.mounted import GuardedMount, MountedBy
-from enforcer.workflow.leasing.store_state import StoreState
+from enforcer.stores.etcd.connection.api import delete
+from enforcer.stores.etcd.mount_board import EtcdMountBoard
+from enforcer.stores.etcd.store import EtcdStore
+from tests.stores.etcd.scale.test_etcd_many_nodes import FEW, KIB, ask, costs, quiet
 from tools.scaling.traffic import CountingClient
 
 HOSTILE = 'a"b%2f/../\\x1b[2J'

@@ -14,12 +14,14 @@ from pathlib import Path
 import pytest
 from lab_waiting import LONG_S
 
-from enforcer.cluster.etcd.visit import visit
-from enforcer.model.errors import StoreUnavailable
 from enforcer.settings import Store, StoreKind
-from tools.lab import etcd, pace, page, process
-from tools.lab.images import CHECKOUT
-from tools.lab.ports import free_ports
+from enforcer.stores.etcd.visit import visit
+from enforcer.util.errors import StoreUnavailable
+from tools.lab import pace, process
+from tools.lab.machines.images import CHECKOUT
+from tools.lab.servers import etcd
+from tools.lab.servers.ports import free_ports
+from tools.lab.systems import page
 
 pytestmark = pytest.mark.thorough
 PART = page.part((CHECKOUT / "docs/etcd.md").read_text(), "## Three members with TLS")

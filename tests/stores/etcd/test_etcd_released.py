@@ -12,15 +12,15 @@ from lab_asking import play
 from lab_cluster import Cluster, EtcdServer, Node
 from released_versions import SINCE_0_3, V0_1, V0_2B, Version, each_version, still
 
-from enforcer.cluster.etcd import rebuild
-from enforcer.cluster.etcd.api import Etcd, put
-from enforcer.cluster.etcd.board import EtcdBoard
-from enforcer.cluster.etcd.client import EtcdClient
-from enforcer.cluster.etcd.joining import Joining
-from enforcer.cluster.etcd.record_copy import RecordCopy
-from enforcer.cluster.etcd.records import Layout
-from enforcer.cluster.etcd.same_cluster import SameCluster
 from enforcer.model.lease import Holder
+from enforcer.stores.etcd import rebuild
+from enforcer.stores.etcd.board import EtcdBoard
+from enforcer.stores.etcd.connection.api import Etcd, put
+from enforcer.stores.etcd.connection.client import EtcdClient
+from enforcer.stores.etcd.joining import Joining
+from enforcer.stores.etcd.record_copy import RecordCopy
+from enforcer.stores.etcd.records import Layout
+from enforcer.stores.etcd.same_cluster import SameCluster
 
 
 async def restore(url: str, records: list[dict[str, Any]]) -> None:

@@ -14,20 +14,20 @@ import pytest
 from lab_cluster import until
 from lab_late import kept_back
 
-from enforcer.cluster.etcd import joining, rebuild, same_cluster
-from enforcer.cluster.etcd.api import Etcd, delete_prefix
-from enforcer.cluster.etcd.client import EtcdClient
-from enforcer.cluster.etcd.same_cluster import SameCluster
-from enforcer.cluster.etcd.session import EtcdSession
-from enforcer.cluster.etcd.store import EtcdStore
-from enforcer.cluster.rebuilding import Report
-from enforcer.linux import file_lock
-from enforcer.model.clock import boot_ns
-from enforcer.model.errors import EnforcerError, LeaseLost, StoreStopped
+from enforcer.linux.files import file_lock
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, Holder, Lease
-from enforcer.model.resource import ResourceId
-from tools.lab.backups import WAYS, Backup
-from tools.lab.etcd import EtcdServer
+from enforcer.stores.etcd import joining, rebuild, same_cluster
+from enforcer.stores.etcd.connection.api import Etcd, delete_prefix
+from enforcer.stores.etcd.connection.client import EtcdClient
+from enforcer.stores.etcd.same_cluster import SameCluster
+from enforcer.stores.etcd.session import EtcdSession
+from enforcer.stores.etcd.store import EtcdStore
+from enforcer.stores.rebuilding import Report
+from enforcer.util.clock import boot_ns
+from enforcer.util.errors import EnforcerError, LeaseLost, StoreStopped
+from tools.lab.servers.backups import WAYS, Backup
+from tools.lab.servers.etcd import EtcdServer
 
 pytestmark = pytest.mark.thorough
 NAMES = ("node-1", "node-2", "node-3")

@@ -10,13 +10,13 @@ import pytest
 from lab_asking import play
 from lab_cluster import Cluster, EtcdServer, Proxy
 
-from enforcer.cluster.etcd import session as etcd_session
-from enforcer.cluster.etcd.client import EtcdClient
-from enforcer.cluster.etcd.session import EtcdSession
-from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import margin_s
-from enforcer.model.errors import BadConfiguration, LeaseLost, StoreUnavailable
 from enforcer.model.lease import Holder
+from enforcer.stores.etcd import session as etcd_session
+from enforcer.stores.etcd.connection.client import EtcdClient
+from enforcer.stores.etcd.session import EtcdSession
+from enforcer.util.clock import boot_ns
+from enforcer.util.errors import BadConfiguration, LeaseLost, StoreUnavailable
 
 
 def session(c: Cluster, boot: str, run: str, *, ttl_s: int = 30, url: str = "") -> EtcdSession:

@@ -27,18 +27,18 @@ from lab_tls import PASSWORD, Secured, put, secured
 
 from enforcer import __file__ as enforcer_file
 from enforcer import settings
-from enforcer._control_client import Client
-from enforcer.audit.loose import mappings
-from enforcer.cli import etcd as setup
-from enforcer.cli import starting
 from enforcer.cli.arguments import parser
-from enforcer.cli.output import Output
-from enforcer.cluster import identity
-from enforcer.cluster.etcd import visit
-from enforcer.model.errors import EnforcerError, Exit, PrerequisiteMissing
+from enforcer.cli.setup import etcd as setup
+from enforcer.cli.setup import starting
+from enforcer.frontend.control_client import Client
+from enforcer.frontend.output import Output
+from enforcer.node import identity
 from enforcer.policy import parse
-from tools.lab.etcd import EtcdServer as Members
-from tools.lab.ports import free_ports
+from enforcer.stores.etcd import visit
+from enforcer.util.errors import EnforcerError, Exit, PrerequisiteMissing
+from enforcer.util.json_fields import mappings
+from tools.lab.servers.etcd import EtcdServer as Members
+from tools.lab.servers.ports import free_ports
 from tools.rig import many_luns
 
 LUN = many_luns.name(0)

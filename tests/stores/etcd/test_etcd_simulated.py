@@ -8,7 +8,7 @@ import http.client
 import inspect
 import json
 
-from enforcer.cluster.etcd import api
+from enforcer.stores.etcd.connection import api
 from tools.simulation import runs
 from tools.simulation.play import READY_S, calm, play
 from tools.simulation.scheduler import sleep

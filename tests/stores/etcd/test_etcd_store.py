@@ -10,12 +10,12 @@ import pytest
 from lab_asking import play
 from lab_cluster import Cluster, EtcdServer, Proxy
 
-from enforcer.cluster.etcd import store as etcd_store
-from enforcer.cluster.etcd.api import Etcd, if_unwritten_since, put
-from enforcer.cluster.etcd.client import EtcdClient
-from enforcer.cluster.etcd.records import Layout, write_fence
-from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import Denied, Granted, Liveness, Standing
+from enforcer.stores.etcd import store as etcd_store
+from enforcer.stores.etcd.connection.api import Etcd, if_unwritten_since, put
+from enforcer.stores.etcd.connection.client import EtcdClient
+from enforcer.stores.etcd.records import Layout, write_fence
+from enforcer.util.errors import EnforcerError, LeaseLost, StoreUnavailable
 
 
 def writes(request: bytes) -> bool:

@@ -10,12 +10,12 @@ import pytest
 from lab_asking import play
 from lab_cluster import Cluster, EtcdServer, Node, Proxy, until
 
-from enforcer.cluster.etcd.client import EtcdClient
-from enforcer.cluster.etcd.store import EtcdStore
 from enforcer.model.deadlines import margin_s
-from enforcer.model.errors import LeaseLost
+from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, Liveness
-from enforcer.model.resource import Mode, ResourceId
+from enforcer.stores.etcd.connection.client import EtcdClient
+from enforcer.stores.etcd.store import EtcdStore
+from enforcer.util.errors import LeaseLost
 
 
 async def holds(c: Cluster, guarantee: Guarantee) -> Node:

@@ -18,15 +18,16 @@ import pytest
 from lab_cluster import EtcdServer, serve
 
 from enforcer import settings
-from enforcer.cli import main, new_session
+from enforcer.cli import main
+from enforcer.cli.setup import new_session
 from enforcer.client import Client, ClientError
-from enforcer.cluster.identity import read_session
 from enforcer.daemon.assembly import put_together
-from enforcer.daemon.core import Start
-from enforcer.daemon.tasks import Tasks
+from enforcer.daemon.base.tasks import Tasks
+from enforcer.daemon.wiring.core import Start
 from enforcer.health import own
 from enforcer.keeper.duties import Keeper
-from enforcer.lost.files import read_deadline
+from enforcer.node.files import read_deadline
+from enforcer.node.identity import read_session
 from tools.rig.gate import FakeGate
 
 BOTH = ("enforcer-keeper", "enforcerd")

@@ -17,10 +17,10 @@ from lab_asking import play
 from lab_cluster import Cluster, Node
 from lab_waiting import LONG_S
 
-from enforcer.cluster.board import DoubleUse
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Denied, Granted
 from enforcer.model.lease_names import resource_of
-from enforcer.model.resource import ResourceId
+from enforcer.stores.board import DoubleUse
 
 CODE = Path(released_program.__file__).parent / "samples/stores/etcd-node.zip"
 PROGRAM = Path(__file__).parents[1] / "released_etcd_node.py"

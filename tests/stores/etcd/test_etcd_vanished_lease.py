@@ -14,17 +14,17 @@ import pytest
 from lab_asking import play
 
 from enforcer import settings
-from enforcer.cluster.etcd import joining
-from enforcer.cluster.etcd.api import Etcd, delete_prefix
-from enforcer.cluster.etcd.client import EtcdClient
-from enforcer.cluster.etcd.records import Layout
-from enforcer.cluster.etcd.session import EtcdSession
-from enforcer.cluster.identity import holder, write_session
 from enforcer.daemon.assembly import put_together
-from enforcer.daemon.core import Start
-from enforcer.daemon.rounds.reconcile import Reconciler
-from enforcer.daemon.tasks import Tasks
+from enforcer.daemon.base.tasks import Tasks
+from enforcer.daemon.reconcile.reconcile import Reconciler
+from enforcer.daemon.wiring.core import Start
 from enforcer.kernel import abi
+from enforcer.node.identity import holder, write_session
+from enforcer.stores.etcd import joining
+from enforcer.stores.etcd.connection.api import Etcd, delete_prefix
+from enforcer.stores.etcd.connection.client import EtcdClient
+from enforcer.stores.etcd.records import Layout
+from enforcer.stores.etcd.session import EtcdSession
 from tools.rig import many_luns
 from tools.rig.disks import Disks
 from tools.rig.gate import AskingGate

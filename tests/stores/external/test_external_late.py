@@ -12,8 +12,8 @@ from lab_external import LineProxy, behind_a_proxy, held, soon
 from lab_late import kept_back
 from lab_script import ME, must_not_know
 
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted, Holder
-from enforcer.model.resource import ResourceId
 
 
 def test_a_slow_answer_holds_up_nobody_else(tmp_path: Path) -> None:

@@ -11,10 +11,10 @@ from typing import Any, cast
 
 from lab_cluster import GFS_CLUSTERD
 
-from enforcer.daemon.backends import make_store
-from enforcer.daemon.own_session import OwnSession
+from enforcer.daemon.config.backends import make_store
+from enforcer.daemon.config.own_session import OwnSession
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted, Holder
-from enforcer.model.resource import ResourceId
 from enforcer.settings import parse
 
 

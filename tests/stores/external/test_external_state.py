@@ -13,7 +13,7 @@ from lab_released_daemon import Lab
 from lab_script import Json, Script
 
 from enforcer import settings
-from enforcer.daemon.core import Start
+from enforcer.daemon.wiring.core import Start
 
 
 class AtAProgram(Lab):

@@ -16,11 +16,11 @@ from lab_cluster import Cluster, Node, external, kill, process_of
 from lab_external import LineProxy, behind_a_proxy, held, serve, soon
 from lab_script import ME, must_not_know
 
-from enforcer.cluster.external import peer as external_peer
-from enforcer.cluster.external.store import ExternalStore
-from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Denied
-from enforcer.model.resource import ResourceId
+from enforcer.stores.external import peer as external_peer
+from enforcer.stores.external.store import ExternalStore
+from enforcer.util.errors import EnforcerError, LeaseLost, StoreUnavailable
 
 
 @pytest.fixture
@@ -83,7 +83,7 @@ def test_a_killed_peer_is_started_again_and_nothing_is_lost(gfs: Cluster, monkey
 
 def test_a_program_that_ends_at_once_is_not_started_over_and_over(tmp_path, monkeypatch):
     monkeypatch.setattr(external_peer, "PAUSE_S", 3600.0)  # all requests come within the pause, on any machine
-    monkeypatch.setattr("enforcer.cluster.external.store.GREET_S", 3600.0)  # and after the program's end
+    monkeypatch.setattr("enforcer.stores.external.store.GREET_S", 3600.0)  # and after the program's end
     counted = tmp_path / "starts"
     code = f"open({str(counted)!r}, 'a').write('x')"
 

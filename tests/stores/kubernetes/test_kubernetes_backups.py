@@ -10,12 +10,12 @@ from lab_kubernetes import refused
 from released_versions import V0_5
 from test_kubernetes_cleans import unmounted
 
-from enforcer.cluster.kubernetes import _backups
-from enforcer.cluster.kubernetes.api import ROOT
+from enforcer.stores.kubernetes import backups
+from enforcer.stores.kubernetes.connection.api import ROOT
 from tools.lab import pace
-from tools.lab.images import CHECKOUT
 from tools.lab.kubernetes.control_plane import MANIFEST
 from tools.lab.kubernetes.node import Node
+from tools.lab.machines.images import CHECKOUT
 
 KINDS = ("diskleases", "nodesessions", "nodedisks", "storestates")
 LABEL = "velero.io/exclude-from-backup"
@@ -74,7 +74,7 @@ def test_a_running_node_of_0_5_keeps_the_labels_and_its_leases(kubernetes):
             assert await old("take", "a", "EX") == ""
             c.wait_for_cache(*KINDS)
             assert backed_up(c) == ["diskleases/a", "nodedisks/node-2", "nodesessions/node-2"]
-            await _backups.exclude_all(new.store.api)
+            await backups.exclude_all(new.store.api)
             await old("renew")
             await old("sweep", "a")
             assert await old("adopt") == ["a"]
@@ -91,7 +91,7 @@ def test_the_manifest_of_0_5_spares_only_the_nodedisks_of_other_nodes(kubernetes
     plane, others = kubernetes.plane, [name for name in records(kubernetes) if name.startswith("nodedisks/")]
 
     async def scenario(c):
-        await _backups.exclude_all((await c.boot("node-9")).store.api)
+        await backups.exclude_all((await c.boot("node-9")).store.api)
         assert backed_up(c) == others
 
     try:

@@ -10,13 +10,14 @@ import pytest
 from lab_asking import play
 from lab_kubernetes import refused, sweep
 
-from enforcer.cluster.kubernetes import disk_leases, events, rebuild
-from enforcer.cluster.kubernetes import session as kubernetes_session
-from enforcer.cluster.rebuilding import Report
 from enforcer.model.clean_release import CleanRelease
+from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict
-from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
-from enforcer.storage.vetoes.recovery import LAYER
+from enforcer.storage.marks.recovery import LAYER
+from enforcer.stores.kubernetes import disk_leases, rebuild
+from enforcer.stores.kubernetes import session as kubernetes_session
+from enforcer.stores.kubernetes.workloads import events
+from enforcer.stores.rebuilding import Report
 
 RECORD = CleanRelease(ResourceId("a"), "node-1", "then", "ext4 1 2 3")
 

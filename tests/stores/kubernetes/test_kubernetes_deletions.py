@@ -11,9 +11,9 @@ from lab_asking import play
 from lab_cluster import until
 from lab_kubernetes import at_the_copy, refused, sweep, until_gone
 
-from enforcer.cluster.kubernetes.api import GROUP, ROOT
-from enforcer.model.errors import StoreStopped
 from enforcer.model.lease import Denied, Granted, Standing
+from enforcer.stores.kubernetes.connection.api import GROUP, ROOT
+from enforcer.util.errors import StoreStopped
 
 CRD = f"/apis/apiextensions.k8s.io/v1/customresourcedefinitions/diskleases.{GROUP}"
 

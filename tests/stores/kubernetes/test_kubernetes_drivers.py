@@ -16,15 +16,15 @@ from lab_kubernetes import DEFAULT
 from lab_node import SAN, SECOND, B, disk, make_node
 from lab_snapshot import Snapshot
 
-from enforcer.cluster.kubernetes import events
-from enforcer.cluster.kubernetes.events import Events
-from enforcer.cluster.kubernetes.pods import Pods
 from enforcer.daemon.kubernetes.claim_notes import ClaimNotes
 from enforcer.daemon.kubernetes.refused_pods import RefusedPods
+from enforcer.daemon.requests.stages import resolver
 from enforcer.kernel.abi import AskFlag
-from enforcer.model.resource import DevNum, Mode
-from enforcer.storage.companions import Companions
-from enforcer.workflow.requests import resolver
+from enforcer.model.disks.resource import DevNum, Mode
+from enforcer.storage.filesystems.companions import Companions
+from enforcer.stores.kubernetes.workloads import events
+from enforcer.stores.kubernetes.workloads.events import Events
+from enforcer.stores.kubernetes.workloads.pods import Pods
 
 HANDLE = "0001-5d1c0f8e7a9b4c21"
 PLUGINS = "/var/lib/kubelet/plugins"
@@ -76,7 +76,7 @@ class Machine(Snapshot):
 
 @pytest.fixture
 def machines(tmp_path, monkeypatch):
-    monkeypatch.setattr("enforcer.cluster.kubernetes.pods.FIND_S", 30)
+    monkeypatch.setattr("enforcer.stores.kubernetes.workloads.pods.FIND_S", 30)
     monkeypatch.setattr(events, "PAUSE_S", 0)
     monkeypatch.setattr(resolver, "companions", lambda *_, **__: Companions(()))
 

@@ -7,14 +7,14 @@ from lab_asking import play
 from lab_gone import Host, without_delay
 from lab_kubernetes import refused
 
-from enforcer.cluster.kubernetes.events import message
-from enforcer.cluster.kubernetes.pods import Pods
 from enforcer.daemon.kubernetes.pod_notes import PodNotes
+from enforcer.daemon.leases.holdings import Holdings
+from enforcer.daemon.leases.release.kept_leases import KeptLeases
+from enforcer.model.disks.resource import UseKind
 from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict
 from enforcer.model.lease import Granted
-from enforcer.model.resource import UseKind
-from enforcer.workflow.leasing.holdings import Holdings
-from enforcer.workflow.leasing.kept_leases import KeptLeases
+from enforcer.stores.kubernetes.workloads.events import message
+from enforcer.stores.kubernetes.workloads.pods import Pods
 
 
 def test_the_event_names_the_process_that_keeps_a_mount_until_its_disk_is_deleted(kubernetes, tmp_path, monkeypatch):

@@ -13,11 +13,11 @@ from lab_asking import play
 from lab_cluster import until
 from lab_kubernetes import refused, sweep
 
-from enforcer.cluster.etcd import tls
-from enforcer.cluster.kubernetes import api
-from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Denied, Holder, Standing
-from tools.lab.ports import free_ports
+from enforcer.stores.http import tls
+from enforcer.stores.kubernetes.connection import api
+from enforcer.util.errors import StoreUnavailable
+from tools.lab.servers.ports import free_ports
 
 FLOWS = "/apis/flowcontrol.apiserver.k8s.io/v1"
 

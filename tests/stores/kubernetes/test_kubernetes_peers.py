@@ -13,13 +13,14 @@ from lab_block_nodes import released_node
 from lab_kubernetes import sweep
 from lab_states import entries
 
-from enforcer._planning.first_setup.other_nodes import OtherNodes
-from enforcer.cluster.kubernetes import absences, neighbours, ring, visit
-from enforcer.cluster.kubernetes.own_record import SEES
+from enforcer.cli.planning.first_setup.other_nodes import OtherNodes
 from enforcer.health import peers
-from enforcer.model.clock import boot_ns
 from enforcer.model.node_state import Gate, Guard, LunGuard
 from enforcer.model.obstacles import Cause, Obstacle
+from enforcer.stores.kubernetes import visit
+from enforcer.stores.kubernetes.nodes import absences, neighbours, ring
+from enforcer.stores.kubernetes.own_record import SEES
+from enforcer.util.clock import boot_ns
 
 ENFORCE = Guard.ENFORCE
 AUDIT = Guard.AUDIT

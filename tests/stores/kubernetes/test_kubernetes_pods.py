@@ -11,13 +11,13 @@ from lab_asking import play
 from lab_cluster import until
 from lab_kubernetes import DEFAULT
 
-from enforcer.cluster.kubernetes import events
-from enforcer.cluster.kubernetes.events import Events
-from enforcer.cluster.kubernetes.pods import Pods
+from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict
 from enforcer.model.lease import Claim
-from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.model.workload import Pod, Workload
+from enforcer.stores.kubernetes.workloads import events
+from enforcer.stores.kubernetes.workloads.events import Events
+from enforcer.stores.kubernetes.workloads.pods import Pods
 
 CSI = "/var/lib/kubelet/plugins/kubernetes.io/csi"
 STAGED = f"{CSI}/san.example/{hashlib.sha256(b'handle-data').hexdigest()}/globalmount"
@@ -29,7 +29,7 @@ def by_csi(name):
 
 @pytest.fixture(autouse=True)
 def patient_search(monkeypatch):
-    monkeypatch.setattr("enforcer.cluster.kubernetes.pods.FIND_S", 30)
+    monkeypatch.setattr("enforcer.stores.kubernetes.workloads.pods.FIND_S", 30)
 
 
 async def found(pods, *paths):
@@ -66,7 +66,7 @@ def test_only_a_new_path_of_the_kubelet_costs_a_request(kubernetes):
 
 
 def test_a_slow_api_server_does_not_pass_for_a_missing_claim(kubernetes, monkeypatch):
-    monkeypatch.setattr("enforcer.cluster.kubernetes.pods.FIND_S", 0.1)
+    monkeypatch.setattr("enforcer.stores.kubernetes.workloads.pods.FIND_S", 0.1)
 
     async def scenario(c):
         node = await c.boot("node-1")

@@ -14,9 +14,9 @@ from lab_kubelet import Plugin
 from lab_lease_nodes import SETTINGS, Node
 from lab_waiting import LONG_S
 
-from enforcer._control_client import Client
-from enforcer.cluster import identity
-from enforcer.cluster.kubernetes.node_label import LABEL
+from enforcer.frontend.control_client import Client
+from enforcer.node import identity
+from enforcer.stores.kubernetes.nodes.node_label import LABEL
 from tools.lab import pace
 
 

@@ -12,10 +12,10 @@ from released_versions import Version, since_0_2b, still
 from test_kubernetes_cleans import RECORD, unmounted
 from test_kubernetes_watch import TTL_S, Time, fenced
 
-from enforcer.cluster.kubernetes import ring
-from enforcer.cluster.kubernetes.node_label import LABEL, set_label
-from tools.lab.images import CHECKOUT
+from enforcer.stores.kubernetes.nodes import ring
+from enforcer.stores.kubernetes.nodes.node_label import LABEL, set_label
 from tools.lab.kubernetes.control_plane import MANIFEST
+from tools.lab.machines.images import CHECKOUT
 
 
 @since_0_2b

@@ -12,13 +12,13 @@ from lab_asking import play
 from lab_kubernetes import KubernetesCluster, refused, sweep, until_gone
 from lab_late import kept_back
 
-from enforcer.cluster.kubernetes import rebuild
-from enforcer.cluster.kubernetes import session as kubernetes_session
-from enforcer.cluster.rebuilding import Report
-from enforcer.model.errors import EnforcerError, LeaseLost, StoreStopped
 from enforcer.model.lease import Standing
-from tools.lab.backups import Backup
+from enforcer.stores.kubernetes import rebuild
+from enforcer.stores.kubernetes import session as kubernetes_session
+from enforcer.stores.rebuilding import Report
+from enforcer.util.errors import EnforcerError, LeaseLost, StoreStopped
 from tools.lab.kubernetes.control_plane import ControlPlane
+from tools.lab.servers.backups import Backup
 
 
 @pytest.fixture(autouse=True)

@@ -9,8 +9,8 @@ from lab_asking import play
 from lab_cluster import until
 from lab_kubernetes import refused, sweep
 
-from enforcer.cluster.board import DoubleUse
-from enforcer.model.resource import Mode, ResourceId
+from enforcer.model.disks.resource import Mode, ResourceId
+from enforcer.stores.board import DoubleUse
 
 
 async def shared(node):

@@ -10,12 +10,12 @@ import pytest
 import trustme
 from lab_kubelet import JoinedNode, encoded
 
-from enforcer._control_client import Client
-from enforcer.cli import node_checks
-from enforcer.model.errors import EnforcerError
+from enforcer.cli.doctor import node_checks
+from enforcer.frontend.control_client import Client
+from enforcer.util.errors import EnforcerError
 from tools.lab import pace
 from tools.lab.kubernetes.control_plane import GROUP, ControlPlane
-from tools.lab.ports import free_ports
+from tools.lab.servers.ports import free_ports
 
 
 @pytest.fixture

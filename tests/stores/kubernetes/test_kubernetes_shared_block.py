@@ -14,13 +14,14 @@ from lab_court import TABLE, entry, mount, refuses
 from lab_kubernetes import DEFAULT
 from lab_node import SECOND, B, disk
 
-from enforcer.cluster.kubernetes import events
+from enforcer.daemon.kubernetes import shared_writers
+from enforcer.daemon.requests import callers
+from enforcer.model.disks.resource import DevNum, Mode
 from enforcer.model.intent import Effect
 from enforcer.model.lease import Liveness
-from enforcer.model.resource import DevNum, Mode
 from enforcer.storage import dmtable
 from enforcer.storage.dmtable import DmTable, DmTarget
-from enforcer.workflow.requests import callers, shared_writers
+from enforcer.stores.kubernetes.workloads import events
 
 TAINT = "once node-1 is switched off: kubectl taint node node-1 node.kubernetes.io/out-of-service="
 DELETED = "node-1 may still write to it for a pod that was deleted"
@@ -31,7 +32,7 @@ MAP = DevNum(253, 0)
 @pytest.fixture
 def pair(kubernetes, monkeypatch):
     """Plays ``scenario(cluster, one, two)``. The claim ``vm`` is a ReadWriteMany block volume."""
-    monkeypatch.setattr("enforcer.cluster.kubernetes.pods.FIND_S", 30)
+    monkeypatch.setattr("enforcer.stores.kubernetes.workloads.pods.FIND_S", 30)
 
     def played(scenario):
         async def both(c):

@@ -9,13 +9,14 @@ from __future__ import annotations
 import pytest
 from lab_asking import play
 from lab_kubernetes import refused, sweep
-from test_kubernetes_cleans import unmounted
 
-from enforcer.cluster.kubernetes import disk_leases, looks, ring, session, sessions, standing, taints
-from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import ROUND_S
-from enforcer.model.disk_facts import USE
-from enforcer.model.errors import StoreUnavailable
+from enforcer.model.disks.disk_facts import USE
+from enforcer.stores.kubernetes import disk_leases, looks, session, sessions
+from enforcer.stores.kubernetes.nodes import ring, standing, taints
+from enforcer.util.clock import boot_ns
+from enforcer.util.errors import StoreUnavailable
+from tests.stores.kubernetes.test_kubernetes_cleans import unmounted
 
 RENEW_S = 10
 TTL_S = 40  # as enforcer setup --kubernetes writes them

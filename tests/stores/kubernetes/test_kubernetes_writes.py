@@ -11,10 +11,10 @@ import pytest
 from lab_asking import play
 from lab_kubernetes import refused, sweep
 
-from enforcer.cluster.kubernetes.api import ROOT
-from enforcer.model.errors import EnforcerError, StoreUnavailable
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted, Holder, Standing
-from enforcer.model.resource import ResourceId
+from enforcer.stores.kubernetes.connection.api import ROOT
+from enforcer.util.errors import EnforcerError, StoreUnavailable
 
 LUNS = [f"lun-{n}" for n in range(4)]
 

@@ -11,10 +11,10 @@ import pytest
 from lab_groups import make_group
 from lab_lease_nodes import Node, until
 
-from enforcer._control_client import Client
 from enforcer.cli.main import main
-from tools.lab.backups import Backup
-from tools.lab.etcd import EtcdServer
+from enforcer.frontend.control_client import Client
+from tools.lab.servers.backups import Backup
+from tools.lab.servers.etcd import EtcdServer
 
 pytestmark = pytest.mark.thorough
 

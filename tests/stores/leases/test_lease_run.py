@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 from lab_lease_nodes import SETTINGS, Node, until
 
-from enforcer._control_client import Client
-from enforcer.model.errors import EnforcerError
+from enforcer.frontend.control_client import Client
+from enforcer.util.errors import EnforcerError
 
 pytestmark = pytest.mark.thorough
 

@@ -14,8 +14,8 @@ from lab_day import fits
 from lab_lease_nodes import Node, until
 
 from enforcer import settings
-from enforcer._control_client import Client
 from enforcer.cli.main import main
+from enforcer.frontend.control_client import Client
 from enforcer.install import units
 from enforcer.keeper.watchdog_hold import Sight
 from enforcer.settings import membership

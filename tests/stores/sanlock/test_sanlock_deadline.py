@@ -13,11 +13,11 @@ import pytest
 from lab_sanlock import IO_TIMEOUT_S, Disk, SanlockHosts
 from lab_waiting import until
 
-from enforcer.cluster.sanlock.store import SanlockStore
 from enforcer.keeper.renewals import follow
-from enforcer.model.clock import boot_ns
 from enforcer.model.lease import Holder
 from enforcer.settings import Store, StoreKind
+from enforcer.stores.sanlock.store import SanlockStore
+from enforcer.util.clock import boot_ns
 
 pytestmark = pytest.mark.thorough
 

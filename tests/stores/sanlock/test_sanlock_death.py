@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from lab_sanlock import Disk, SanlockHosts
 
-from enforcer.cluster.sanlock.area import LOCK, LOCK_AT
-from enforcer.cluster.sanlock.client import SanlockDaemon, SanlockHold
-from enforcer.cluster.sanlock.store import SanlockStore
-from enforcer.model.errors import EnforcerError, StoreUnavailable
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, Holder, Standing
-from enforcer.model.resource import ResourceId
+from enforcer.stores.sanlock.area import LOCK, LOCK_AT
+from enforcer.stores.sanlock.client import SanlockDaemon, SanlockHold
+from enforcer.stores.sanlock.store import SanlockStore
+from enforcer.util.errors import EnforcerError, StoreUnavailable
 
 
 async def take(store: SanlockStore, lun: str, *, budget_s: float = 30.0) -> tuple[Granted | Denied, float]:

@@ -15,14 +15,14 @@ import pytest
 from lab_cluster import until
 from lab_sanlock import IO_TIMEOUT_S, SanlockHosts
 
-from enforcer.cluster.sanlock import initialise
-from enforcer.cluster.sanlock.area import BODIES_AT, LOCK, LOCK_AT, Area
-from enforcer.cluster.sanlock.client import SanlockDaemon, Space
-from enforcer.cluster.sanlock.store import SanlockStore
-from enforcer.model.errors import LeaseLost, StoreUnavailable
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted, Guarantee, Holder, Liveness
-from enforcer.model.resource import ResourceId
-from tools.lab.faulty_disk import FaultyDisk
+from enforcer.stores.sanlock import initialise
+from enforcer.stores.sanlock.area import BODIES_AT, LOCK, LOCK_AT, Area
+from enforcer.stores.sanlock.client import SanlockDaemon, Space
+from enforcer.stores.sanlock.store import SanlockStore
+from enforcer.util.errors import LeaseLost, StoreUnavailable
+from tools.lab.machines.faulty_disk import FaultyDisk
 
 pytestmark = [pytest.mark.thorough, pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount the disk")]
 

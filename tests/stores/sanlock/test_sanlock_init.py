@@ -11,11 +11,11 @@ import pytest
 from lab_sanlock import IO_TIMEOUT_S, Disk, SanlockHosts
 
 from enforcer.cli.main import main
-from enforcer.cluster.sanlock.area import BODY_BYTES, HOSTS, LOCK, LOCK_AT, Geometry
-from enforcer.cluster.sanlock.client import SanlockDaemon
-from enforcer.model.errors import StoreUnavailable
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted, Holder
-from enforcer.model.resource import ResourceId
+from enforcer.stores.sanlock.area import BODY_BYTES, HOSTS, LOCK, LOCK_AT, Geometry
+from enforcer.stores.sanlock.client import SanlockDaemon
+from enforcer.util.errors import StoreUnavailable
 
 SIZE = Geometry(HOSTS, BODY_BYTES, 0, "").end + (8 << 20)
 

@@ -9,13 +9,13 @@ import pytest
 from lab_cluster import until
 from lab_sanlock import Disk, SanlockHosts
 
-from enforcer.cluster.sanlock import _joining
-from enforcer.cluster.sanlock.client import Space
-from enforcer.cluster.sanlock.store import SanlockStore
 from enforcer.install import _sanlock_name
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted, Holder
-from enforcer.model.resource import ResourceId
-from tools.lab.sanlock import SanlockHost
+from enforcer.stores.sanlock import joining
+from enforcer.stores.sanlock.client import Space
+from enforcer.stores.sanlock.store import SanlockStore
+from tools.lab.servers.sanlock import SanlockHost
 
 pytestmark = pytest.mark.thorough
 ME = Holder("node-1", "boot", "s")
@@ -77,7 +77,7 @@ def test_a_join_waits_a_limited_time_for_the_multipath_map_but_a_holder_does_not
         (root / "new").replace(link)
 
     async def started(map_s):
-        monkeypatch.setattr(_joining, "_MAP_S", map_s)
+        monkeypatch.setattr(joining, "_MAP_S", map_s)
         store = SanlockStore(ME, Space(disk.name, str(link), 1, 1), root, socket=disk.hosts.host(1).socket, root=root)
         await store.open()
         return store

@@ -16,16 +16,16 @@ import pytest
 from lab_sanlock import JOIN_S, Disk, SanlockHosts, create
 
 from enforcer import settings
-from enforcer.cluster.identity import boot_id
-from enforcer.cluster.sanlock.area import LOCK_AT, Area
-from enforcer.cluster.sanlock.client import SanlockDaemon
 from enforcer.install import cluster_change, layout, lock_space, package
 from enforcer.install.lock_space import LockSpaces
 from enforcer.keeper.watchdog_hold import Sight
-from enforcer.model.errors import EnforcerError
+from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Claim, Granted, Holder
-from enforcer.model.resource import Mode, ResourceId
+from enforcer.node.identity import boot_id
 from enforcer.settings import Store, StoreKind, membership
+from enforcer.stores.sanlock.area import LOCK_AT, Area
+from enforcer.stores.sanlock.client import SanlockDaemon
+from enforcer.util.errors import EnforcerError
 from tools.rig.tables import DictTables
 
 LUN = ResourceId.parse("wwn-0x5000c50015ea71ac/whole")

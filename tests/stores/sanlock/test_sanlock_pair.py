@@ -18,20 +18,21 @@ from lab_day import Said, enforcer, fits
 from lab_sanlock import Disk, SanlockHosts, create
 
 from enforcer import settings
-from enforcer._control_client import Client
-from enforcer.cli import _sanlock_checks, pair
-from enforcer.cli.pair import _has_joined
-from enforcer.cluster.sanlock import initialise
-from enforcer.cluster.sanlock.area import Area
+from enforcer.cli.doctor import sanlock_checks
+from enforcer.cli.setup import pair
+from enforcer.cli.setup.pair import _has_joined
+from enforcer.frontend.control_client import Client
 from enforcer.install import _sanlock_name, units
 from enforcer.install.pair.services import OPTIONS, Services
-from enforcer.model.errors import Exit
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted, Holder
-from enforcer.model.resource import ResourceId
 from enforcer.policy import parse
 from enforcer.settings import membership
-from tools.lab.images import CHECKOUT
-from tools.lab.sanlock import program
+from enforcer.stores.sanlock import initialise
+from enforcer.stores.sanlock.area import Area
+from enforcer.util.errors import Exit
+from tools.lab.machines.images import CHECKOUT
+from tools.lab.servers.sanlock import program
 
 DEBIAN = '# Use -w 0 if you have no wdmd\nsanlock_opts="-w 0"\n'
 
@@ -241,12 +242,12 @@ def test_an_old_sanlock_is_warned_of_and_gets_its_name_at_each_start(one: Node) 
 
 def test_doctor_warns_of_an_old_sanlock_and_of_its_name_until_it_has_one(one: Node) -> None:
     one.answers["cat"] = "[Service]\nExecStart=/usr/sbin/sanlock daemon\n"
-    version, name = _sanlock_checks.of_node(Services(one.run, one.root), one.root)
+    version, name = sanlock_checks.of_node(Services(one.run, one.root), one.root)
     assert "3.8.5" in version[0] and "our_host_name" in name[1]
     (one.root / "etc/sanlock").mkdir()
     (one.root / "etc/sanlock/sanlock.conf").write_text("our_host_name = node-1\n")
-    assert [*_sanlock_checks.of_node(Services(one.run, one.root), one.root)] == [version]
-    assert not [*_sanlock_checks.of_version(lambda _: (0, "3.9.5"))]
+    assert [*sanlock_checks.of_node(Services(one.run, one.root), one.root)] == [version]
+    assert not [*sanlock_checks.of_version(lambda _: (0, "3.9.5"))]
 
 
 def test_a_failed_join_ends_the_wait_with_its_reason(one: Node, monkeypatch) -> None:

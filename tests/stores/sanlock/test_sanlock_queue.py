@@ -18,13 +18,13 @@ import pytest
 from lab_sanlock import JOIN_S, Disk, SanlockHosts
 from test_sanlock_store import GEOMETRY, held, must_take, play, scribble, take
 
-from enforcer.cluster.sanlock import area
-from enforcer.cluster.sanlock.area import BLOCK, COPIES
-from enforcer.cluster.sanlock.store import SanlockStore
-from enforcer.model.errors import LeaseLost, StoreUnavailable
+from enforcer.model.disks.resource import Mode, ResourceId
+from enforcer.model.disks.volumes import METADATA, inside
 from enforcer.model.lease import Claim, Denied, Granted, Standing
-from enforcer.model.resource import Mode, ResourceId
-from enforcer.model.volumes import METADATA, inside
+from enforcer.stores.sanlock import area
+from enforcer.stores.sanlock.area import BLOCK, COPIES
+from enforcer.stores.sanlock.store import SanlockStore
+from enforcer.util.errors import LeaseLost, StoreUnavailable
 
 pytestmark = pytest.mark.thorough
 

@@ -15,11 +15,11 @@ from lab_cluster import Cluster
 from lab_sanlock import Disk, SanlockHosts
 from released_versions import V0_2, V0_6, Version, each_version, since_0_2b, still
 
-from enforcer.cluster.sanlock.area import Area
-from enforcer.cluster.sanlock.records import load
-from enforcer.model.disk_facts import MOVED
+from enforcer.model.disks.disk_facts import MOVED
 from enforcer.model.lease import Guarantee
-from enforcer.model.roster import Member, Role
+from enforcer.model.reservations.roster import Member, Role
+from enforcer.stores.sanlock.area import Area
+from enforcer.stores.sanlock.records import load
 
 # The archive holds the modules that this program loads, from ``git archive --format=zip 92dfc30``.
 OLD_CODE = V0_2.place / "stores/sanlock-node.zip"

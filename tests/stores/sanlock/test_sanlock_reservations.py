@@ -12,9 +12,9 @@ from lab_asking import play
 from lab_cluster import Cluster, until
 from lab_sanlock import IO_TIMEOUT_S, Disk, SanlockHosts
 
-from enforcer.cluster.sanlock.area import Area
 from enforcer.model.lease import Guarantee, Liveness
-from enforcer.model.roster import Member, Role
+from enforcer.model.reservations.roster import Member, Role
+from enforcer.stores.sanlock.area import Area
 
 
 @pytest.fixture

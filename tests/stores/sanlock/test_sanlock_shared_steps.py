@@ -16,10 +16,10 @@ from released_versions import V0_6, unpacked
 from test_sanlock_queue import together
 from test_sanlock_store import held, play, take
 
-from enforcer.cluster.sanlock.store import SanlockStore
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim
 from enforcer.model.lease_facts import MAX_FACTS
-from enforcer.model.resource import ResourceId
+from enforcer.stores.sanlock.store import SanlockStore
 
 pytestmark = pytest.mark.thorough
 

@@ -11,13 +11,13 @@ from lab_sanlock import BODY_BYTES, Disk, SanlockHosts
 from lab_states import entries
 from test_sanlock_store import holder, must_take, play
 
-from enforcer.cluster.sanlock import states
-from enforcer.cluster.sanlock.area import Area
-from enforcer.cluster.sanlock.client import SanlockDaemon
-from enforcer.cluster.sanlock.records import load
-from enforcer.cluster.sanlock.store import SanlockStore
 from enforcer.health import peers
 from enforcer.model.node_state import Guard, LunGuard
+from enforcer.stores.sanlock import states
+from enforcer.stores.sanlock.area import Area
+from enforcer.stores.sanlock.client import SanlockDaemon
+from enforcer.stores.sanlock.records import load
+from enforcer.stores.sanlock.store import SanlockStore
 
 pytestmark = pytest.mark.thorough
 

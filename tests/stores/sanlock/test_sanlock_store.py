@@ -14,16 +14,16 @@ from typing import Any
 import pytest
 from lab_sanlock import BODY_BYTES, FIRST_TOKEN, JOIN_S, Disk, SanlockHosts
 
-from enforcer.cluster.sanlock import _lock
-from enforcer.cluster.sanlock import area as sanlock_area
-from enforcer.cluster.sanlock import store as sanlock_store
-from enforcer.cluster.sanlock._queue import TRIES
-from enforcer.cluster.sanlock.area import BLOCK, HEAD_AT, LOCK, LOCK_AT, MIB, Area, Geometry, Leader
-from enforcer.cluster.sanlock.client import SanlockDaemon, SanlockHold
-from enforcer.cluster.sanlock.store import SanlockStore
-from enforcer.model.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, Holder, Standing
-from enforcer.model.resource import ResourceId
+from enforcer.stores.sanlock import area as sanlock_area
+from enforcer.stores.sanlock import lock as sanlock_lock
+from enforcer.stores.sanlock import store as sanlock_store
+from enforcer.stores.sanlock.area import BLOCK, HEAD_AT, LOCK, LOCK_AT, MIB, Area, Geometry, Leader
+from enforcer.stores.sanlock.client import SanlockDaemon, SanlockHold
+from enforcer.stores.sanlock.queue import TRIES
+from enforcer.stores.sanlock.store import SanlockStore
+from enforcer.util.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
 
 pytestmark = pytest.mark.thorough
 
@@ -194,7 +194,7 @@ def test_a_step_begins_again_if_a_slow_bidder_sets_the_leader_back_before_the_wr
 
             monkeypatch.setattr(owner, name, late)
 
-        monkeypatch.setattr(_lock, "ASK_AGAIN_S", 0.05)
+        monkeypatch.setattr(sanlock_lock, "ASK_AGAIN_S", 0.05)
         once_before(Area, "write", await late_commit(1))
         grants = [await must_take(one, "before-the-write")]
         once_before(SanlockHold, "__init__", await late_commit(2))

@@ -10,7 +10,7 @@ from companion_disks import UUID, Disks
 from lab_images import sparse, tool
 from lab_machine import three_luns
 
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from tools.rig.machine import Machine
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from veto_disks import Image
 
-from enforcer.storage.vetoes import mmp
+from enforcer.storage.marks import mmp
 
 
 def tool(*command: str | Path, input: bytes | None = None) -> bytes:

@@ -11,9 +11,10 @@ import pytest
 from companion_disks import NEW, NONE, RAW, UUID, A, B, C, D, Disks
 from lab_images import sparse, tool
 
-from enforcer.model.resource import DevNum
-from enforcer.storage import superblocks, sysfs
-from enforcer.storage.companions import Companions, companions
+from enforcer.model.disks.resource import DevNum
+from enforcer.storage import sysfs
+from enforcer.storage.filesystems import superblocks
+from enforcer.storage.filesystems.companions import Companions, companions
 from tools.rig.disks import Does
 from tools.rig.machine import Machine
 

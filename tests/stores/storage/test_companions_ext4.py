@@ -9,9 +9,9 @@ from pathlib import Path
 from companion_disks import NONE, RAW, A, B, C, D, Disks
 from lab_images import sparse, tool
 
-from enforcer.model.resource import DevNum
-from enforcer.storage import superblocks
-from enforcer.storage.companions import Companions
+from enforcer.model.disks.resource import DevNum
+from enforcer.storage.filesystems import superblocks
+from enforcer.storage.filesystems.companions import Companions
 from tools.rig.disks import Does
 
 

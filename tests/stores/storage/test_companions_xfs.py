@@ -7,7 +7,7 @@ from pathlib import Path
 
 from companion_disks import NONE, A, B, C, Disks
 
-from enforcer.storage.companions import Companions
+from enforcer.storage.filesystems.companions import Companions
 
 
 def test_xfs_with_an_external_log(xfs_pair: tuple[Path, Path]) -> None:

@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from enforcer._planning.find_device import find
-from enforcer.model.resource import DevNum
-from enforcer.storage import claims, sources, uevents
+from enforcer.cli.planning.find_device import find
+from enforcer.model.disks.resource import DevNum
+from enforcer.storage import sources, uevents
 from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.usage import exclusive_open
 from tools.rig.machine import Machine
 
 root_only = pytest.mark.skipif(os.geteuid() != 0, reason="needs root for device nodes")
@@ -33,13 +34,15 @@ def test_the_probe_sees_a_claim_and_none_on_a_device_that_is_free_or_not_there(t
         number, disks = Path(loop).stat().st_rdev, DiskAccess(place)
         dev = DevNum(os.major(number), os.minor(number))
         claim = os.open(loop, os.O_RDONLY | os.O_EXCL)
-        assert claims.probe_exclusive(disks, dev) is True
+        assert exclusive_open.probe_exclusive(disks, dev) is True
         os.close(claim)
-        assert claims.probe_exclusive(disks, dev) is False
+        assert exclusive_open.probe_exclusive(disks, dev) is False
     finally:
         subprocess.run(["losetup", "--detach", loop], check=True)
-    assert claims.probe_exclusive(disks, ABSENT) in (False, None)
-    assert claims.probe_exclusive(DiskAccess(), ABSENT) is None, "no node and none may be made: unknown, not free"
+    assert exclusive_open.probe_exclusive(disks, ABSENT) in (False, None)
+    assert exclusive_open.probe_exclusive(DiskAccess(), ABSENT) is None, (
+        "no node and none may be made: unknown, not free"
+    )
     assert list(place.iterdir()) == [], "the private node is gone"
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from lab_images import sparse, tool
 
-from enforcer.storage.fingerprints import Fingerprint, read_fingerprint
+from enforcer.storage.identity.fingerprints import Fingerprint, read_fingerprint
 from tools.rig import labels
 
 MAKE = {"ext4": ("mkfs.ext4", "-q"), "xfs": ("mkfs.xfs", "-q"), "btrfs": ("mkfs.btrfs", "-q")}

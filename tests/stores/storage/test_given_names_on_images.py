@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 from lab_images import sparse, tool
 
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from enforcer.settings import parse
-from enforcer.storage.given_names import find_names
-from enforcer.storage.identity import Identities
+from enforcer.storage.identity.given_names import find_names
+from enforcer.storage.identity.resolve import Identities
 from tools.rig.disks import LabDisks
 from tools.rig.machine import Machine
 

@@ -9,7 +9,7 @@ import re
 import pytest
 from lab_images import sparse, tool
 
-from enforcer.storage import journals
+from enforcer.storage.filesystems import journals
 
 
 def made(tmp_path, fstype, *options):

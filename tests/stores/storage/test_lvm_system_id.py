@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from enforcer.storage.vetoes import system_id
+from enforcer.storage.marks import system_id
 
 
 def lvm_says(directory: Path) -> str:

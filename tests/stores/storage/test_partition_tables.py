@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage import parttable
 from tools.rig.disks import LabDisks
 

@@ -12,8 +12,8 @@ from lab_images import make, tool
 
 from enforcer.model import clean_release
 from enforcer.model.clean_release import CleanRelease
-from enforcer.model.resource import ResourceId
-from enforcer.storage.vetoes import recovery
+from enforcer.model.disks.resource import ResourceId
+from enforcer.storage.marks import recovery
 
 MOUNTED = "feature needs_recovery"
 

@@ -15,9 +15,9 @@ from lab_images import Ext4, make
 from veto_disks import Image
 from veto_marks import MIB, anything, bounded, only, owners, seen
 
-from enforcer.storage.vetoes import mmp, ocfs2
-from enforcer.storage.vetoes.local import Local
-from enforcer.storage.vetoes.look import HEAD_BYTES, look
+from enforcer.storage.marks import mmp, ocfs2
+from enforcer.storage.marks.local import Local
+from enforcer.storage.marks.look import HEAD_BYTES, look
 
 
 @pytest.fixture(scope="session")

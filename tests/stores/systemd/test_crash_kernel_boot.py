@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from lab_boot import installed
 
-from enforcer._next_boot import note
+from enforcer.boot.fstab import note
 from enforcer.install import layout
 
 SETTINGS = "etc/enforcer/enforcer.toml"

@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 from lab_boot import installed
 
-from enforcer._next_boot import tables
-from enforcer.install import generator, layout
+from enforcer.boot.fstab import tables
+from enforcer.boot.generator import generator
+from enforcer.install import layout
 from tools.lab import kernels
 
 OPTIONS = """growfs growfs,nofail makefs pcrfs rw-only automount automount,x-systemd.growfs,usrquota device-bound

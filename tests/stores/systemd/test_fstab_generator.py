@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from lab_boot import PREPARE, Node, installed
 
-from enforcer._next_boot import tables
+from enforcer.boot.fstab import tables
 
 ROOT = Path(__file__).resolve().parents[3]
 OLD_OPTION = f"x-systemd.requires={PREPARE}"

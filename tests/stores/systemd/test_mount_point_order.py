@@ -8,7 +8,7 @@ import re
 import pytest
 from lab_boot import installed
 
-from enforcer._next_boot import note
+from enforcer.boot.fstab import note
 
 LINE = "/dev/sdx /srv/db ext4 defaults"
 SEAL, MOUNTED, AWAIT = (f"enforcer-{kind}@srv-db.service" for kind in ("seal", "mounted", "await"))

@@ -9,12 +9,13 @@ from types import SimpleNamespace
 import pytest
 from lab_boot import PREPARE, installed
 
-from enforcer._next_boot import note, tables
-from enforcer._next_boot.check import Site, early_uses
-from enforcer._next_boot.note import LEASED, LOCAL, MANAGED, Note
-from enforcer.daemon._hold import services
-from enforcer.install import layout, ungated
-from enforcer.model.resource import Device, DevNum
+from enforcer.boot.fstab import note, tables
+from enforcer.boot.fstab.check import Site, early_uses
+from enforcer.boot.fstab.note import LEASED, LOCAL, MANAGED, Note
+from enforcer.boot.generator import ungated
+from enforcer.daemon.boot_hold import services
+from enforcer.install import layout
+from enforcer.model.disks.resource import Device, DevNum
 
 DISK = Device(DevNum(8, 240), "sdx", (), ("/dev/sdx", "wwn-0x5000c50015ea71ac"))
 MOUNT = "srv-db.mount"

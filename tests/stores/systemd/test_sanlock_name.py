@@ -8,7 +8,7 @@ import lab_sanlock_name
 import lab_systemd
 import pytest
 
-from tools.lab.sanlock import program
+from tools.lab.servers.sanlock import program
 
 
 @pytest.mark.thorough

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from enforcer._next_boot.tables import unit_name
+from enforcer.boot.fstab.tables import unit_name
 from enforcer.boot.seal import WAITING, MountPoints
 from enforcer.install import seal
 from tools.scaling.first_uses import Work, _calls_counted

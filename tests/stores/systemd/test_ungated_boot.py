@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 from lab_boot import PREPARE, Node, installed
 
-from enforcer.install import ungated
+from enforcer.boot.generator import ungated
 
 SETTINGS = "etc/enforcer/enforcer.toml"
 LINE = "/dev/sdx /srv/db ext4 x-enforcer 0 2"

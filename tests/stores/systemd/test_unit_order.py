@@ -13,12 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from enforcer.cluster.kubernetes import mark
 from enforcer.install import layout
 from enforcer.install.layout import File
 from enforcer.install.node import Root
 from enforcer.model.places import CONTROL_SOCKET
 from enforcer.settings import Paths
+from enforcer.stores.kubernetes import mark
 
 DAEMON = "enforcerd.service"
 IMPORTS = ("zfs-import-cache.service", "zfs-import-scan.service")

@@ -6,9 +6,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
-from enforcer.audit.reader import ALL, last, parts_of
-from enforcer.audit.view import Record
-from enforcer.audit.wanted import Wanted
+from enforcer.audit.read.reader import ALL, last, parts_of
+from enforcer.audit.read.view import Record
+from enforcer.audit.read.wanted import Wanted
 
 
 def read(path: Path, *, rotated: bool = False, wanted: Wanted = ALL) -> Iterator[Record]:

@@ -8,11 +8,11 @@ from datetime import UTC, datetime
 
 from hypothesis import strategies as st
 
+from enforcer.audit.read.view import Record
 from enforcer.audit.record import Origin, build
-from enforcer.audit.view import Record
+from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId, UseKind
 from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict
 from enforcer.model.lease import Guarantee, HeldLease, Holder, Lease, Liveness
-from enforcer.model.resource import Device, DevNum, Mode, ResourceId, UseKind
 
 ORIGIN = Origin("node-2", "1a2b3c4d-aaaa-4bbb-8ccc-123456789abc")
 AT = datetime(2026, 11, 22, 12, 5, 1, 250000, tzinfo=UTC)

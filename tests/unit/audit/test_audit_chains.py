@@ -8,7 +8,7 @@ import pytest
 from lab_day import ONE, TWO
 
 from enforcer.audit.chain import digest
-from enforcer.audit.verify import Chains
+from enforcer.audit.read.verify import Chains
 
 A, B = (log.read_bytes().splitlines(keepends=True)[:7] for log in (ONE, TWO))
 

@@ -10,15 +10,16 @@ from pathlib import Path
 
 import pytest
 
-from enforcer._command_log import record
-from enforcer.audit import _inbox
+from enforcer.audit import inbox
+from enforcer.audit.read.verify import verify
 from enforcer.audit.record import Origin, notice
-from enforcer.audit.verify import verify
 from enforcer.audit.writer import AuditLog
-from enforcer.daemon import control, lock
-from enforcer.daemon.reporting._command_notes import CommandNotes
-from enforcer.daemon.reporting._earlier_runs import EventNumbers, last_record, used_numbers
-from enforcer.linux import _login
+from enforcer.daemon.base import lock
+from enforcer.daemon.control import server as control
+from enforcer.daemon.reporting.command_notes import CommandNotes
+from enforcer.daemon.reporting.earlier_runs import EventNumbers, last_record, used_numbers
+from enforcer.frontend.command_log import record
+from enforcer.linux.processes import login
 from enforcer.settings import Settings
 
 ORIGIN = Origin("node-1", "boot")
@@ -59,7 +60,7 @@ def test_no_command_writes_beside_a_daemon_that_does_not_listen_yet(settings, tm
 def test_a_daemon_writes_the_note_and_an_older_one_leaves_it_to_the_next_writer(settings, tmp_path, older, monkeypatch):
     async def daemon():
         log = AuditLog(tmp_path / "audit.jsonl", ORIGIN)
-        verbs = {} if older else {_inbox.VERB: CommandNotes(tmp_path, log).take}
+        verbs = {} if older else {inbox.VERB: CommandNotes(tmp_path, log).take}
         server = control.Control(tmp_path / "control.sock", reading={}, acting=verbs, audit=log, group=None)
         await server.start()
         log.submit(notice(ORIGIN, "start", ""))
@@ -106,5 +107,5 @@ def test_the_login_user_is_found_through_sudo(tmp_path, loginuid, shell, found):
         (tmp_path / f"{pid}/status").write_text(f"PPid:\t{pid - 1}\nUid:\t{uid}\t0\t0\t0\n")
     if loginuid:
         (tmp_path / "3/loginuid").write_text(str(loginuid))
-    assert _login.facts(3, tmp_path) == {"user": f"uid {found}" if found else "root", "login_uid": found}
-    assert _login.facts(4, tmp_path) == {}
+    assert login.facts(3, tmp_path) == {"user": f"uid {found}" if found else "root", "login_uid": found}
+    assert login.facts(4, tmp_path) == {}

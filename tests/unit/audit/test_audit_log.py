@@ -20,14 +20,14 @@ from hypothesis import strategies as st
 from lab_waiting import HANG_S, LONG_S, wait_for
 
 from enforcer.audit import writer
-from enforcer.audit.following import follow
 from enforcer.audit.log_file import files, lines
-from enforcer.audit.reader import ALL, last
-from enforcer.audit.reading import Reading
-from enforcer.audit.verify import Verification, verify
-from enforcer.audit.view import Record
+from enforcer.audit.read.following import follow
+from enforcer.audit.read.reader import ALL, last
+from enforcer.audit.read.reading import Reading
+from enforcer.audit.read.verify import Verification, verify
+from enforcer.audit.read.view import Record
 from enforcer.audit.writer import AuditLog
-from enforcer.model.escape import to_json
+from enforcer.util.escape import to_json
 
 Disk = Callable[[int, bytes], int]
 

@@ -39,12 +39,12 @@ from enforcer.audit import buildid, tell
 from enforcer.audit.buildid import BuildIds
 from enforcer.audit.journal import REFUSED as REFUSED_ID
 from enforcer.audit.journal import Journal, encode, fields
+from enforcer.audit.read.view import Record
 from enforcer.audit.sentence import sentence
-from enforcer.audit.view import Record
 from enforcer.audit.writer import AuditLog
 from enforcer.daemon.reporting.recorder import MOST_TELLING, Recorder
-from enforcer.model.resource import UseKind
-from enforcer.workflow.requests import self_test
+from enforcer.daemon.requests.stages import self_test
+from enforcer.model.disks.resource import UseKind
 
 
 def test_the_caller_reads_who_has_it_and_what_to_type() -> None:

@@ -10,11 +10,11 @@ from audit_samples import AT, ORIGIN, OTHER_BOOT, REFUSED, hostile, hostile_reco
 from hypothesis import given
 from hypothesis import strategies as st
 
+from enforcer.audit.read.view import Record
 from enforcer.audit.record import build, event_id, notice
 from enforcer.audit.sentence import sentence
-from enforcer.audit.view import Record
-from enforcer.model.escape import to_json
 from enforcer.model.intent import Effect, Source, Verdict
+from enforcer.util.escape import to_json
 
 KEYS = (
     "schema", "seq", "id", "boot_id", "time", "boot_ns", "node", "kind", "effect", "errno", "reason",

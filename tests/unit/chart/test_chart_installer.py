@@ -24,8 +24,8 @@ from enforcer.chart.visit import Visit
 from enforcer.install import layout
 from enforcer.install.kubernetes.files import ORDER, first_rule
 from enforcer.install.node import Root
-from enforcer.model.errors import EnforcerError, StoreUnavailable
 from enforcer.policy import parse
+from enforcer.util.errors import EnforcerError, StoreUnavailable
 from tools.packaging import deb, tree
 from tools.rig.machine import Machine
 

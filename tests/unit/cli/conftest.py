@@ -10,10 +10,10 @@ import pytest
 from audit_samples import ALL, ORIGIN, intent, record
 from lab_control import Daemon
 
-from enforcer._planning import this_node
 from enforcer.audit.writer import AuditLog
 from enforcer.cli import arguments, main
-from enforcer.policy import lint
+from enforcer.cli.planning import this_node
+from enforcer.policy.checks import lint
 
 Answer = Callable[[dict[str, object]], bytes]
 _PARSER = arguments.parser()

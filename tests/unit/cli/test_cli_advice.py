@@ -8,9 +8,9 @@ import os
 import pytest
 from lab_day import enforcer
 
-from enforcer.cli import starting
-from enforcer.linux import _switch
-from enforcer.model.errors import PrerequisiteMissing
+from enforcer.cli.setup import starting
+from enforcer.linux import switch
+from enforcer.util.errors import PrerequisiteMissing
 
 
 def test_a_busy_drain_names_the_users_and_does_not_say_to_switch_the_node_off(daemon):
@@ -32,20 +32,20 @@ def test_the_warning_stands_before_the_step_of_a_daemons_hint_that_fences(daemon
     [
         ({}, "systemctl start enforcerd"),
         ({"proc/cmdline": "enforcer=audit enforcer.hold=off"}, "systemctl start enforcerd"),
-        ({_switch.OFF: ""}, "enforcer on"),
-        ({_switch.OFF: "", "proc/cmdline": 'enforcer="off" enforcer=audit'}, "reboot without enforcer=off"),
+        ({switch.OFF: ""}, "enforcer on"),
+        ({switch.OFF: "", "proc/cmdline": 'enforcer="off" enforcer=audit'}, "reboot without enforcer=off"),
     ],
 )
 def test_no_start_is_advised_that_systemd_would_skip(tmp_path, files, advice):
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True)
         (tmp_path / name).write_text(text)
-    assert _switch.start_advice(tmp_path) == advice
+    assert switch.start_advice(tmp_path) == advice
 
 
 @pytest.mark.parametrize(("state", "advice"), [("is_off", "enforcer on"), ("booted_off", "reboot without")])
 def test_while_off_commands_say_how_to_switch_on_and_no_set_up_begins(tmp_path, monkeypatch, state, advice):
-    monkeypatch.setattr(_switch, state, lambda *_: True)
+    monkeypatch.setattr(switch, state, lambda *_: True)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     for words in (["drain"], ["setup", "--pair", tmp_path / "disk", "--host-id", "1", "--reserve", "wwn-0x5a"]):
         assert f"hint: {advice}" in enforcer("--socket", tmp_path / "none", *words).err

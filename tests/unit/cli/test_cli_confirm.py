@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from enforcer.cli.output import Output
+from enforcer.frontend.output import Output
 
 
 @pytest.mark.parametrize("typed", ["y\n", " YES \n", "yes", "no\nyes\n", "yesterday\n", "\n", ""])

@@ -36,7 +36,7 @@ def test_a_failing_disk_is_named_and_not_called_a_bug(monkeypatch, capsys, numbe
     def fail(*_):
         raise OSError(number, os.strerror(number), "/var/a")
 
-    monkeypatch.setattr("enforcer.cli.verbs.version.run", fail)
+    monkeypatch.setattr("enforcer.cli.commands.version.run", fail)
     assert main(["version"]) == code
     said, hint = capsys.readouterr().err.splitlines()
     assert said == f"enforcer: /var/a: {os.strerror(number)}" and "report" not in hint

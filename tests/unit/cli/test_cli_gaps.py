@@ -16,7 +16,7 @@ from lab_waiting import LONG_S
 from enforcer import __version__
 from enforcer.audit.sentence import in_zone
 from enforcer.cli.main import main
-from enforcer.model.errors import Exit
+from enforcer.util.errors import Exit
 
 
 def test_a_test_without_a_case_is_no_success(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -19,13 +19,13 @@ from enforcer.audit import journal
 from enforcer.cli import main as cli
 from enforcer.daemon import main as daemon
 from enforcer.keeper import main as keeper
-from enforcer.model.errors import Exit
 from enforcer.policy.fields import show_duration
 from enforcer.policy.message import FIELDS
 from enforcer.policy.parse import KEYS
 from enforcer.policy.rules import RULE_USES, Defaults, FailMode, Implicit, MultiAttached, RuleMode, RuleVerdict
 from enforcer.policy.words import spelling
 from enforcer.revoker import main as revoker
+from enforcer.util.errors import Exit
 
 MAN = Path(__file__).parents[3] / "docs" / "man"
 PAGES = sorted(path.name for path in MAN.iterdir())

@@ -9,8 +9,9 @@ import pytest
 from lab_day import DB, TWO, enforcer
 
 from enforcer import settings
-from enforcer._planning import this_node
-from enforcer.cli import _places, ocf_lease
+from enforcer.cli import ocf_lease
+from enforcer.cli.planning import this_node
+from enforcer.frontend import paths
 
 
 @pytest.fixture(autouse=True)
@@ -19,8 +20,8 @@ def file(tmp_path, monkeypatch):
     made.write_text(f'[paths]\nlog_dir = "{tmp_path}"\nrun_dir = "{tmp_path}"\n[store]\nkind = "a mistake"\n')
     shutil.copy(TWO, tmp_path / "audit.jsonl")
     monkeypatch.setattr(settings, "DEFAULT_PATH", str(made))
-    monkeypatch.setattr(_places, "SETTINGS_FILE", str(made))
-    monkeypatch.setattr(_places, "CONTROL_SOCKET", str(tmp_path / "usual/control.sock"))
+    monkeypatch.setattr(paths, "SETTINGS_FILE", str(made))
+    monkeypatch.setattr(paths, "CONTROL_SOCKET", str(tmp_path / "usual/control.sock"))
     return made
 
 
@@ -52,7 +53,7 @@ def test_the_resource_agent_asks_there_too(daemon, monkeypatch):
 
 def test_settings_that_cannot_be_read_leave_the_usual_log_and_a_warning(file, capsys):
     file.write_text("[paths")
-    assert _places.audit_log() == _places.AUDIT_LOG and "log_dir is ignored" in capsys.readouterr().err
+    assert paths.audit_log() == paths.AUDIT_LOG and "log_dir is ignored" in capsys.readouterr().err
 
 
 def test_hints_name_the_last_of_policy_dirs(file):

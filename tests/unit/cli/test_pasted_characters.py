@@ -8,16 +8,18 @@ import random
 
 import pytest
 from lab_day import enforcer
-from test_next_boot import PLAIN, node  # noqa: F401, a fixture
 
 from enforcer import settings
-from enforcer._next_boot import garbled
-from enforcer._planning import sbd_settings
-from enforcer.cli import kubernetes, node_checks
+from enforcer.boot.fstab import garbled
+from enforcer.cli.doctor import node_checks
+from enforcer.cli.planning import sbd_settings
+from enforcer.cli.setup import kubernetes
 from enforcer.install.pair.services import OPTIONS, Services
-from enforcer.model.errors import EnforcerError
-from enforcer.policy import cases, never, parse
+from enforcer.policy import parse
+from enforcer.policy.checks import cases, never
 from enforcer.policy.document import LocatedErrors
+from enforcer.util.errors import EnforcerError
+from tests.unit.cli.planning.test_next_boot import PLAIN, node  # noqa: F401, a fixture
 
 # Each test names the imported fixture again.
 # ruff: noqa: F811

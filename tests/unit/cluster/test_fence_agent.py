@@ -17,9 +17,9 @@ from lab_waiting import LONG_S, pass_s, until, wait_for
 
 from enforcer.cluster import fence_agent
 from enforcer.cluster.fence_agent import NotOff, WasOff, switch_off
-from enforcer.linux import run_async
-from enforcer.model.errors import EnforcerError
+from enforcer.linux.processes import run_async
 from enforcer.settings import FenceAgent
+from enforcer.util.errors import EnforcerError
 
 # What an agent is: options from standard input, an exit code. It is asked for status before off and after it.
 AGENT = """#!/bin/sh

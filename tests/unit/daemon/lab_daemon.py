@@ -12,8 +12,8 @@ from typing import Any, cast
 
 from enforcer import settings
 from enforcer.daemon.assembly import Parts, put_together
-from enforcer.daemon.core import Start
-from enforcer.daemon.tasks import Tasks
+from enforcer.daemon.base.tasks import Tasks
+from enforcer.daemon.wiring.core import Start
 from tools.rig.gate import FakeGate
 
 SETTINGS = """

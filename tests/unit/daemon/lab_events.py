@@ -11,17 +11,17 @@ from typing import Any
 from lab_node import SECOND, Node, turn
 from lab_waiting import until
 
-from enforcer.daemon.leasing.lease_news import LeaseNews
-from enforcer.daemon.mounted.mount_memory import MountMemory
-from enforcer.daemon.mounted.mounts import Mounts
-from enforcer.daemon.reporting.news import News
+from enforcer.daemon.control.events import News
+from enforcer.daemon.leases.lease_news import LeaseNews
+from enforcer.daemon.mounts.mount_memory import MountMemory
+from enforcer.daemon.mounts.mounts import Mounts
 from enforcer.kernel import abi
 from enforcer.kernel.abi import EventFlag, EventKind
 from enforcer.kernel.events import KernelEvent
-from enforcer.model.clock import boot_ns
+from enforcer.model.disks.resource import DevNum, UseKind
 from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict
 from enforcer.model.mounted import GuardedMount
-from enforcer.model.resource import DevNum, UseKind
+from enforcer.util.clock import boot_ns
 
 MOUNT = Caller(pid=77, tid=77, uid=0, comm="mount", unit="session-3.scope")
 

@@ -27,12 +27,12 @@ from lab_daemon import Lab
 from lab_waiting import wait_for
 
 from enforcer.daemon.assembly import Parts, put_together
-from enforcer.daemon.loop import Loop
+from enforcer.daemon.base.loop import Loop
+from enforcer.daemon.checks import paths
 from enforcer.kernel import abi
-from enforcer.model import clock
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage import dmtable
-from enforcer.workflow.disks import path_checks
+from enforcer.util import clock
 from tools.rig.disks import LabDisks
 from tools.rig.gate import AskingGate
 from tools.rig.group import map_of
@@ -193,7 +193,7 @@ def on_a_host(where: Path, scenario: Callable[[Host], Awaitable[T]], *, policy: 
         still = {"clock_gettime_ns": lambda _: began_ns + round(host.loop.now_s * 1e9)}
         patch.setattr(clock, "time", SimpleNamespace(**vars(time) | still))
         began_s = time.monotonic()
-        patch.setattr(path_checks, "time", SimpleNamespace(monotonic=lambda: began_s + host.loop.now_s))
+        patch.setattr(paths, "time", SimpleNamespace(monotonic=lambda: began_s + host.loop.now_s))
         async with contextlib.AsyncExitStack() as stack:
             host.parts = await put_together(
                 replace(lab.how(), disks=host.disks, uevents=host.uevents), host.gate.in_force(), lab.tasks, stack

@@ -9,18 +9,18 @@ from typing import Any
 
 from lab_node import ME, Node
 
-from enforcer.cluster.board import Board, NoBoard
-from enforcer.cluster.session import SessionFacts
 from enforcer.cluster.view import ClusterView, NoCluster
-from enforcer.daemon.rounds.covered_uses import CoveredUses
-from enforcer.daemon.rounds.neighbours import Neighbours
-from enforcer.daemon.rounds.reconcile import Reconciler
+from enforcer.daemon.leases.conflicts import Conflicts
+from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.leases.unleased_writers import UnleasedWriters
+from enforcer.daemon.reconcile.covered_uses import CoveredUses
+from enforcer.daemon.reconcile.neighbours import Neighbours
+from enforcer.daemon.reconcile.reconcile import Reconciler
+from enforcer.daemon.requests.stages.consent import Consent
+from enforcer.daemon.usage.uncounted_uses import UncountedUses
+from enforcer.node.session import SessionFacts
 from enforcer.policy.rules import Defaults, Policy
-from enforcer.workflow.leasing.conflicts import Conflicts
-from enforcer.workflow.leasing.store_state import StoreState
-from enforcer.workflow.leasing.uncounted_uses import UncountedUses
-from enforcer.workflow.leasing.unleased_writers import UnleasedWriters
-from enforcer.workflow.requests.consent import Consent
+from enforcer.stores.board import Board, NoBoard
 
 
 @dataclass

@@ -12,10 +12,10 @@ from lab_peers import GUARDED, record, state_of
 
 from enforcer.health import peers
 from enforcer.model import node_state
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.findings import CODES
 from enforcer.model.lease import Holder, NodeRecord
 from enforcer.model.node_state import Gate, Guard, NodeState, Summary, guards_of
-from enforcer.model.resource import ResourceId
 
 
 def found(*records, at=0):

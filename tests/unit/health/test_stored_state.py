@@ -6,13 +6,13 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from enforcer.cluster.kubernetes.objects import Stored
-from enforcer.cluster.kubernetes.records import NodeDisk
-from enforcer.cluster.kubernetes.stances import Sharer
 from enforcer.health import peers
 from enforcer.model.findings import Severity
 from enforcer.model.lease import Holder, NodeRecord
 from enforcer.model.node_state import Gate, Guard, LunGuard, NodeState, Summary
+from enforcer.stores.kubernetes.nodes.stances import Sharer
+from enforcer.stores.kubernetes.objects import Stored
+from enforcer.stores.kubernetes.records import NodeDisk
 
 SPEC = json.loads(Path(__file__).with_name("node_disk_0_4.json").read_text())
 

@@ -10,9 +10,9 @@ import subprocess
 from pathlib import Path
 
 from enforcer import settings
-from enforcer.install._switching import Switch
 from enforcer.install.pair.services import run_command
-from enforcer.lost import files
+from enforcer.install.switching import Switch
+from enforcer.node import files
 from tools.rig import many_luns
 from tools.rig.disks import Disks
 

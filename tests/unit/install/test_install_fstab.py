@@ -10,12 +10,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from enforcer._next_boot import tables
-from enforcer._next_boot.links import Links
-from enforcer.cli import node_checks
-from enforcer.install import generator, layout, package
+from enforcer.boot.fstab import tables
+from enforcer.boot.fstab.links import Links
+from enforcer.boot.generator import generator
+from enforcer.cli.doctor import node_checks
+from enforcer.install import layout, package
 from enforcer.install.node import Root
-from enforcer.model.programs import PREPARED_FOR
+from enforcer.linux.processes.trusted_programs import PREPARED_FOR
 
 WORDS = st.sampled_from([b"/dev/a", b"/srv", b"/", b"LABEL=", b"\\012", b"\\", b"..", b"\n", b"#", b"\0", b"\xff"])
 FIELD = st.lists(WORDS | st.binary(max_size=3), min_size=1, max_size=4).map(b"".join)

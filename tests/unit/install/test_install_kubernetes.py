@@ -20,16 +20,18 @@ from lab_kubelet import V1, JoinedNode, Plugin, encoded
 from lab_machine import C, three_luns
 
 from enforcer import settings
-from enforcer.cli import kubernetes, node_checks, starting
-from enforcer.cluster import _certificates
+from enforcer.cli.doctor import node_checks
+from enforcer.cli.setup import kubernetes, starting
 from enforcer.install.kubernetes import files, kubeconfig, kubelet
-from enforcer.linux import atomic_file
-from enforcer.lost.named import Named, write_named
-from enforcer.model.errors import EnforcerError, Exit
+from enforcer.linux.files import atomic_file
 from enforcer.model.lease import Holder, NodeRecord
-from enforcer.policy import generate, parse
-from enforcer.policy.generated import PolicyFile
+from enforcer.node.named import Named, write_named
+from enforcer.policy import parse
+from enforcer.policy.editing import generate
+from enforcer.policy.editing.generated import PolicyFile
 from enforcer.settings import membership
+from enforcer.stores.http import certificates
+from enforcer.util.errors import EnforcerError, Exit
 from tools.rig.machine import Machine
 
 AUTHORITY = trustme.CA()
@@ -420,14 +422,14 @@ def test_a_wrong_command_is_refused_with_a_remedy(words: str, code: int, monkeyp
 
 @given(st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=16))
 def test_the_name_in_a_certificate_is_read_as_it_was_written(user: str) -> None:
-    assert _certificates.identity(identity(user, "g")) == (user, ["g"])
+    assert certificates.identity(identity(user, "g")) == (user, ["g"])
 
 
 @given(st.integers(0, 400), st.binary(max_size=3), st.integers(0, 3))
 def test_a_damaged_certificate_gives_a_name_or_a_value_error(at: int, new: bytes, gone: int) -> None:
     der = ssl.PEM_cert_to_DER_cert(NODE_1[: NODE_1.index(b"-----END CERTIFICATE-----") + 25].decode())
     with contextlib.suppress(ValueError):
-        _certificates.identity(ssl.DER_cert_to_PEM_cert(der[:at] + new + der[at + gone :]).encode())
+        certificates.identity(ssl.DER_cert_to_PEM_cert(der[:at] + new + der[at + gone :]).encode())
 
 
 VALUES = st.recursive(

@@ -12,20 +12,20 @@ from dataclasses import replace
 import pytest
 
 from enforcer import settings
-from enforcer._hold import udev
-from enforcer._next_boot import tables
+from enforcer.boot.fstab import tables
+from enforcer.boot.generator import generator
+from enforcer.boot.hold import udev
 from enforcer.cli.arguments import parser
-from enforcer.cli.output import Output
-from enforcer.cli.verbs._switch import switch
-from enforcer.install import generator
+from enforcer.cli.commands.switch import switch
+from enforcer.frontend.output import Output
 from enforcer.keeper import watchdog_hold
-from enforcer.keeper._gate_report import GateReport
+from enforcer.keeper.gate_report import GateReport
 from enforcer.kernel import program
-from enforcer.linux import atomic_file
-from enforcer.linux._switch import is_off
-from enforcer.lost import _no_gate, files
-from enforcer.lost.named import Named, write_named
-from enforcer.model.errors import EnforcerError
+from enforcer.linux.files import atomic_file
+from enforcer.linux.switch import is_off
+from enforcer.node import files, no_gate
+from enforcer.node.named import Named, write_named
+from enforcer.util.errors import EnforcerError
 from tools.rig import many_luns
 from tools.rig.disks import Disks
 
@@ -125,7 +125,7 @@ def test_the_watchdog_counts_a_missing_gate_as_a_use_unless_off_has_looked(node,
     for words in (("off", "--yes"), ("on",)):
         node.type(*words)
         assert not sight.in_use()
-    _no_gate.forget(node.run)  # a daemon has loaded the gate, and a detach has followed
+    no_gate.forget(node.run)  # a daemon has loaded the gate, and a detach has followed
     assert sight.in_use()
 
 

@@ -13,7 +13,7 @@ from lab_machine import A, C, three_luns
 from enforcer import settings
 from enforcer.install.pair import disk, settings_file
 from enforcer.install.pair.services import Services, run_command
-from enforcer.model.errors import BadConfiguration, Exit, UsageError
+from enforcer.util.errors import BadConfiguration, Exit, UsageError
 from tools.rig.machine import Machine
 
 WANTED = settings_file.of_pair("/dev/disk/by-id/x", 2, ["wwn-0x5*"])

@@ -69,6 +69,6 @@ def test_the_rpm_requires_the_programs_that_read_the_settings() -> None:
 
 
 def test_a_remembered_cut_starts_it_when_the_settings_are_lost(tmp_path: Path) -> None:
-    sample = Path(__file__).parents[1] / "released/samples/0.4.0/cluster.toml"
+    sample = Path(__file__).parents[2] / "compat/samples/0.4.0/cluster.toml"
     (tmp_path / sample.name).write_text(sample.read_text())
     assert starts_revoker(tmp_path, None)

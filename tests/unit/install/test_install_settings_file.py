@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 from enforcer import settings
 from enforcer.install.pair import settings_file
 from enforcer.linux import distribution
-from enforcer.model.errors import BadConfiguration, PrerequisiteMissing
 from enforcer.settings import StoreKind
+from enforcer.util.errors import BadConfiguration, PrerequisiteMissing
 
 FILE = Path("enforcer.toml")
 BOM = "\ufeff"

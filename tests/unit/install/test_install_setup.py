@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 from lab_day import ROOT, enforcer
 
-from enforcer._control_client import Client
-from enforcer.cli import node_checks
+from enforcer.cli.doctor import node_checks
+from enforcer.frontend.control_client import Client
 from enforcer.install import layout
 from enforcer.install.node import Root
-from enforcer.model.errors import Exit
+from enforcer.util.errors import Exit
 
 START = "/usr/lib/enforcer/start"
 

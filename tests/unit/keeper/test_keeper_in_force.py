@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 
 from enforcer import settings
-from enforcer.cluster.identity import write_session
-from enforcer.cluster.session import SessionFacts
 from enforcer.install import reloading
 from enforcer.keeper.duties import Keeper
 from enforcer.keeper.in_force import InForce, renew_s, within_session
-from enforcer.lost.files import write_deadline
-from enforcer.model.clock import boot_ns
 from enforcer.model.guarantee import Tiers
+from enforcer.node.files import write_deadline
+from enforcer.node.identity import write_session
+from enforcer.node.session import SessionFacts
+from enforcer.util.clock import boot_ns
 
 WATCHDOG = 'watchdog = "/dev/watchdog9"\nwatchdog_timeout = "60s"'
 

@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from enforcer import settings
-from enforcer.cluster.etcd.session import SessionFacts
-from enforcer.cluster.identity import read_session, read_tiers, write_session
 from enforcer.keeper.duties import Keeper
 from enforcer.keeper.watchdog_hold import Lifeline, Sight
-from enforcer.lost.files import DEAD_NS, Beat, Promise, write_beat, write_deadline, write_promises
-from enforcer.model.clock import boot_ns
+from enforcer.model.disks.resource import DevNum
 from enforcer.model.guarantee import Tiers
-from enforcer.model.resource import DevNum
+from enforcer.node.files import DEAD_NS, Beat, Promise, write_beat, write_deadline, write_promises
+from enforcer.node.identity import read_session, read_tiers, write_session
+from enforcer.stores.etcd.session import SessionFacts
+from enforcer.util.clock import boot_ns
 from tools.rig.tables import DictTables
 
 TIERS = Tiers(cut_s=3.0, watchdog_s=10.0)

@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 
 from enforcer import settings
-from enforcer.cluster.identity import read_session
-from enforcer.cluster.session import SessionFacts
 from enforcer.keeper.duties import Keeper
-from enforcer.linux import atomic_file
-from enforcer.lost.files import read_deadline
+from enforcer.linux.files import atomic_file
 from enforcer.model.guarantee import Tiers
+from enforcer.node.files import read_deadline
+from enforcer.node.identity import read_session
+from enforcer.node.session import SessionFacts
 
 
 @pytest.fixture

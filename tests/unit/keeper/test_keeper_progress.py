@@ -22,8 +22,8 @@ from enforcer.keeper import progress
 from enforcer.keeper.progress import STARTING_NS, Progress
 from enforcer.kernel import upcall_mount
 from enforcer.kernel.upcall import PROBE
-from enforcer.lost.files import write_starting
-from enforcer.model.clock import boot_ns
+from enforcer.node.files import write_starting
+from enforcer.util.clock import boot_ns
 
 SLEEP = "import sys, time; print(flush=True); time.sleep(60)"
 

@@ -18,11 +18,11 @@ from lab_waiting import HANG_S, LONG_S, until, wait_for
 from enforcer import settings
 from enforcer.keeper import duties
 from enforcer.keeper.revoker import Patience, end_if_hung
-from enforcer.linux.process import stat as process_state
-from enforcer.lost import files
-from enforcer.lost.files import Beat, Promise
-from enforcer.lost.named import Named, write_named
-from enforcer.model.clock import boot_ns
+from enforcer.linux.processes.process import stat as process_state
+from enforcer.node import files
+from enforcer.node.files import Beat, Promise
+from enforcer.node.named import Named, write_named
+from enforcer.util.clock import boot_ns
 
 
 @pytest.fixture

@@ -9,20 +9,20 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from enforcer import settings
-from enforcer.cluster import _offers, _settling
-from enforcer.cluster.identity import boot_id, write_session
-from enforcer.cluster.machine import Machine
-from enforcer.cluster.session import SessionFacts
 from enforcer.install import cluster_change
 from enforcer.keeper import watchdog, watchdog_hold
 from enforcer.keeper.duties import Keeper
 from enforcer.keeper.in_force import InForce, under_terms
-from enforcer.lost.files import write_deadline
-from enforcer.lost.named import Named, write_named
-from enforcer.model.errors import EnforcerError
 from enforcer.model.guarantee import Ready
 from enforcer.model.lease import Holder
-from enforcer.settings import _terms
+from enforcer.node import boot_terms, guarantee_offer
+from enforcer.node.files import write_deadline
+from enforcer.node.identity import boot_id, write_session
+from enforcer.node.machine import Machine
+from enforcer.node.named import Named, write_named
+from enforcer.node.session import SessionFacts
+from enforcer.settings import terms as settings_terms
+from enforcer.util.errors import EnforcerError
 
 ETCD = 'kind = "etcd"\nendpoints = ["http://127.0.0.1:1"]\n'
 WATCHDOG = 'watchdog = "/dev/watchdog7"\n'
@@ -44,14 +44,14 @@ class Node:
         return under_terms(self.load(**file), "")
 
     def daemon(self, **file):
-        return _settling.for_daemon(self.load(**file))
+        return boot_terms.for_daemon(self.load(**file))
 
     def offers(self):
-        write_session(self.place, SessionFacts(1, 1, 30), tiers=_terms.read(self.place).lost.most)
-        return _offers.offered(self.place, Ready("")).guarantee
+        write_session(self.place, SessionFacts(1, 1, 30), tiers=settings_terms.read(self.place).lost.most)
+        return guarantee_offer.offered(self.place, Ready("")).guarantee
 
     def lease(self):
-        _terms.free_marker(self.place, _terms.read(self.place).store).unlink()
+        settings_terms.free_marker(self.place, settings_terms.read(self.place).store).unlink()
 
 
 @pytest.fixture
@@ -81,7 +81,7 @@ def test_under_a_lease_programs_and_commands_keep_name_and_times_but_take_new_en
     ],
 )
 def test_a_new_lease_promises_what_terms_and_settings_both_allow(node, monkeypatch, reads, before, after, promised):
-    monkeypatch.setattr(_offers, "_cpuinfo", lambda: "flags : hypervisor")
+    monkeypatch.setattr(guarantee_offer, "_cpuinfo", lambda: "flags : hypervisor")
     keeper = Keeper(node.load(lost=before))
     node.lease()
     if reads == "reload":
@@ -108,7 +108,7 @@ def test_a_full_run_directory_keeps_a_promise_from_new_leases_only_if_it_is_with
     node.lease()
     for lost, promised in ('cut = "2s"', "cut"), ("", "none"):
         with monkeypatch.context() as patch:
-            patch.setattr(_settling.atomic_file, "write", Mock(side_effect=OSError(28, "No space left on device")))
+            patch.setattr(boot_terms.atomic_file, "write", Mock(side_effect=OSError(28, "No space left on device")))
             node.daemon(lost=lost)
         assert node.offers() == promised
 
@@ -169,7 +169,7 @@ def test_missing_or_damaged_terms_are_taken_from_what_runs(node, terms):
     write_deadline(node.place, 1, cut_s=3, watchdog_s=10)
     Machine(Holder("node-1", boot_id(), ""), node.place).remember()
     if terms is not None:
-        (node.place / _terms.FILE).write_text(terms)
+        (node.place / settings_terms.FILE).write_text(terms)
     for start in (node.keeper, node.daemon):
         now = start(name="db")
         assert (now.node.name, now.lost) == ("node-1", old.lost)
@@ -177,24 +177,24 @@ def test_missing_or_damaged_terms_are_taken_from_what_runs(node, terms):
 
 def test_terms_that_cannot_be_written_do_not_change(node, monkeypatch):
     node.daemon()
-    monkeypatch.setattr(_settling.atomic_file, "write", Mock(side_effect=OSError(28, "No space left on device")))
+    monkeypatch.setattr(boot_terms.atomic_file, "write", Mock(side_effect=OSError(28, "No space left on device")))
     assert node.daemon(name="db").node.name == "node-1"
 
 
 _VALUES = st.none() | st.booleans() | st.integers() | st.floats() | st.text() | st.lists(st.text(), max_size=2)
 
 
-@given(st.dictionaries(st.sampled_from(sorted(_terms._KEPT)), _VALUES))
+@given(st.dictionaries(st.sampled_from(sorted(settings_terms._KEPT)), _VALUES))
 def test_any_terms_are_read_or_ignored(tmp_path_factory, told):
     place = tmp_path_factory.mktemp("terms")
-    (place / _terms.FILE).write_text(json.dumps({"node.name": "node-1"} | told))
-    terms = _terms.read(place)
+    (place / settings_terms.FILE).write_text(json.dumps({"node.name": "node-1"} | told))
+    terms = settings_terms.read(place)
     assert terms is None or (terms.node.name and isinstance(terms.lost.cut_s, float))
 
 
 def test_a_move_to_another_cluster_drops_no_watchdog_that_cannot_be_stopped(node):
     before = node.keeper(lost=WATCHDOG)
-    (node.place / _terms.WATCHDOG_RUNS).write_text(_terms.NOWAYOUT)
+    (node.place / settings_terms.WATCHDOG_RUNS).write_text(settings_terms.NOWAYOUT)
     with pytest.raises(EnforcerError, match="nowayout"):
         cluster_change.move(before, node.load(store=ETCD + 'cluster = "other"\n'), None)
     assert cluster_change.move(before, node.load(store=ETCD + 'cluster = "other"\n', lost=WATCHDOG), None) == []

@@ -16,7 +16,7 @@ from enforcer.keeper.watchdog import Can, NoWatchdog, Support
 from enforcer.keeper.watchdog_feeding import MEALS, Feeder, used
 from enforcer.kernel.abi import GuardFlag, GuardState
 from enforcer.model.deadlines import SECOND_NS, Deadlines
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 
 W_S = 6.0
 SESSION = Deadlines(20.0, 2.0, watchdog_s=W_S, cut_s=3.0)

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from enforcer.kernel import abi
 from enforcer.kernel.events import KernelEvent, decode
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 
 SIZE = C.sizeof(abi.Event)
 

@@ -11,8 +11,8 @@ import sys
 import pytest
 
 from enforcer.kernel import abi
-from enforcer.kernel._interrupts import must_wait
-from enforcer.linux import process
+from enforcer.kernel.interrupts import must_wait
+from enforcer.linux.processes import process
 
 OPENAT, SETUP, ENTER, REGISTER = 257, 425, 426, 427
 STOPS_ITSELF = """

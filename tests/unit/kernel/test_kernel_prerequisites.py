@@ -11,7 +11,7 @@ import pytest
 from enforcer.install import package
 from enforcer.kernel import hooks, prerequisites, program
 from enforcer.kernel.prerequisites import Prerequisite, check, require
-from enforcer.model.errors import Exit, PermissionRefused, PrerequisiteMissing
+from enforcer.util.errors import Exit, PermissionRefused, PrerequisiteMissing
 
 LOADING = "LSM programs can be loaded"
 

@@ -63,7 +63,7 @@ WATCH = f"""
 import asyncio, struct, sys
 from pathlib import Path
 sys.path.insert(0, {str(ROOT)!r})
-from enforcer.daemon import gate
+from enforcer.daemon.judging import gate
 from enforcer.kernel import fuse, upcall
 
 fuse.attr_reply = lambda node, size: bytes(16) + fuse.attributes(node, size)  # valid for no time

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from enforcer.audit import reader
+from enforcer.audit.read import reader
 from enforcer.linux import descriptors
 from enforcer.linux.presence import exists
-from enforcer.model.errors import EnforcerError
 from enforcer.policy import parse
+from enforcer.util.errors import EnforcerError
 
 TOO_LONG = "x" * 300  # stat(2) fails for root too
 

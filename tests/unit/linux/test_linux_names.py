@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from lab_groups import make_group
 
-from enforcer.cli.verbs import drain, mount
-from enforcer.lost import groups
-from enforcer.lost.filesystems import reachable
+from enforcer.cli.commands import drain, mount
+from enforcer.daemon.requests import callers
+from enforcer.linux.files.fs_shutdown import reachable
+from enforcer.node import groups
 from enforcer.storage import mounts
 from enforcer.umount.never import around_caller
-from enforcer.workflow.requests import callers
 
 NAMES = pytest.mark.parametrize("name", [b"caf\xe9", b"a\rb", b"a\vb", b"a\x1cb", b"a\xc2\x85b", b"a\xe2\x80\xa8b"])
 

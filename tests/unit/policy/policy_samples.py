@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.model.intent import Caller, Intent
-from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.policy.rules import (
     RULE_USES,
     Defaults,

@@ -8,8 +8,8 @@ from dataclasses import replace
 from hypothesis import strategies as st
 from policy_samples import device
 
+from enforcer.model.disks.resource import Device, ResourceId, UseKind
 from enforcer.model.intent import Caller, Intent
-from enforcer.model.resource import Device, ResourceId, UseKind
 from enforcer.policy.engine import Facts
 from enforcer.policy.rules import (
     RULE_USES,

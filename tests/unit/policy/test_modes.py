@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from enforcer.model.resource import Mode, UseKind
+from enforcer.model.disks.resource import Mode, UseKind
 from enforcer.policy.modes import ClusterFs, mode_of
 
 GFS2 = ClusterFs("gfs2", "dlm", "mg", "mg:lun11")

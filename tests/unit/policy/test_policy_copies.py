@@ -5,9 +5,9 @@ from __future__ import annotations
 
 import pytest
 
-from enforcer.model.errors import EnforcerError
-from enforcer.policy.lint import lint
+from enforcer.policy.checks.lint import lint
 from enforcer.policy.parse import parse
+from enforcer.util.errors import EnforcerError
 
 RULE = '[[rule]]\nid = "a"\non = ["mount", "swap", "write-open", "dm-load"]\n'
 BY_LUN = 'match = { device = ["wwn-0x600a*"] }\n'

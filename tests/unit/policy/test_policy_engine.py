@@ -9,10 +9,10 @@ from dataclasses import replace
 import pytest
 from policy_samples import CALLER, LUN_A, LUN_B, device, intent, policy, rule
 
+from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.model.intent import Source
-from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
+from enforcer.policy.checks.loops import against_loops, decide_loop
 from enforcer.policy.engine import Facts, FsHandling, PolicyVerdict, decide, guards, kernel_fstypes
-from enforcer.policy.loops import against_loops, decide_loop
 from enforcer.policy.match import NETWORK_LIKE
 from enforcer.policy.rules import (
     RULE_USES,

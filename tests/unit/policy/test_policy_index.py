@@ -11,11 +11,11 @@ from hypothesis import given, settings
 from policy_samples import device, policy, rule
 from policy_strategies import devices, facts, intents, policies
 
+from enforcer.model.disks.resource import Device, ResourceId
 from enforcer.model.intent import Intent
-from enforcer.model.resource import Device, ResourceId
+from enforcer.policy.checks.loops import against_loops, decide_loop
 from enforcer.policy.engine import Facts, decide, guards, kernel_fstypes
 from enforcer.policy.index import Known, RuleIndex
-from enforcer.policy.loops import against_loops, decide_loop
 from enforcer.policy.match import Answer, match_rule, rules_about
 from enforcer.policy.rules import Match, Policy, Rule, only_recording
 

@@ -14,13 +14,13 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from enforcer import settings
-from enforcer.model.errors import BadConfiguration, Exit
-from enforcer.model.resource import UseKind
-from enforcer.policy.cases import load_cases
+from enforcer.model.disks.resource import UseKind
+from enforcer.policy.checks.cases import load_cases
 from enforcer.policy.fields import parse_duration, show_duration
 from enforcer.policy.message import FIELDS, problem_of, render
 from enforcer.policy.parse import PolicyErrors, load, parse, with_generation
 from enforcer.policy.rules import FailMode, Implicit, Mask, MultiAttached, RuleMode, RuleVerdict, UidMask
+from enforcer.util.errors import BadConfiguration, Exit
 
 RULE = '[[rule]]\nid = "a"\non = ["mount"]\n'
 

@@ -9,10 +9,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from policy_samples import LUN_A, LUN_B, device
 
+from enforcer.model.disks.resource import Device, ResourceId, UseKind
 from enforcer.model.intent import Caller, Intent
-from enforcer.model.resource import Device, ResourceId, UseKind
+from enforcer.policy.checks.loops import against_loops, decide_loop
 from enforcer.policy.engine import Facts, FsHandling, PolicyVerdict, decide, guards, kernel_fstypes
-from enforcer.policy.loops import against_loops, decide_loop
 from enforcer.policy.masks import covers
 from enforcer.policy.rules import (
     RULE_USES,

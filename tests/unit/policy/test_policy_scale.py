@@ -11,12 +11,12 @@ from types import FrameType
 import pytest
 from policy_samples import CALLER, device, intent
 
+from enforcer.model.disks.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.model.intent import Intent
-from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
+from enforcer.policy.checks.fits import Disks, hold_against
+from enforcer.policy.checks.lint import lint
+from enforcer.policy.checks.loops import against_loops
 from enforcer.policy.engine import FsHandling, PolicyVerdict, decide, guards, kernel_fstypes
-from enforcer.policy.fits import Disks, hold_against
-from enforcer.policy.lint import lint
-from enforcer.policy.loops import against_loops
 from enforcer.policy.parse import parse
 from enforcer.policy.rules import Policy
 

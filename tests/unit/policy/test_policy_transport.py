@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from policy_samples import LUN_A, LUN_B, device, intent
 
-from enforcer.model.resource import TRANSPORTS, UseKind
-from enforcer.policy.cases import CaseErrors, load_cases, run_case
+from enforcer.model.disks.resource import TRANSPORTS, UseKind
+from enforcer.policy.checks.cases import CaseErrors, load_cases, run_case
+from enforcer.policy.checks.fits import Disks, hold_against
+from enforcer.policy.checks.lint import lint
 from enforcer.policy.engine import Facts, FsHandling, PolicyVerdict, decide, guards, kernel_fstypes
-from enforcer.policy.fits import Disks, hold_against
-from enforcer.policy.lint import lint
 from enforcer.policy.parse import PolicyErrors, parse
 from enforcer.policy.rules import RULE_USES, RuleMode
 from enforcer.policy.which import judge

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from policy_samples import device, intent, policy, rule
 
-from enforcer.model.resource import ResourceId, UseKind
+from enforcer.model.disks.resource import ResourceId, UseKind
 from enforcer.policy.engine import NO_FACTS, Decision, Facts, PolicyVerdict, decide, guards, under_guard
 from enforcer.policy.parse import load
 from enforcer.policy.rules import RULE_USES, Match, Policy, RuleMode

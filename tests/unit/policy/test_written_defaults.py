@@ -11,7 +11,7 @@ import pytest
 
 from enforcer import settings
 from enforcer.policy import parse as policy
-from enforcer.policy.lint import lint
+from enforcer.policy.checks.lint import lint
 from enforcer.settings import SETTINGS, Setting, SettingsErrors, StoreKind
 
 STORES: dict[StoreKind, dict[str, object]] = {

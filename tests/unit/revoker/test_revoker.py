@@ -14,13 +14,14 @@ import pytest
 from lab_kernel import Kernel
 from lab_waiting import HANG_S, LONG_S, wait_for
 
-from enforcer.lost import files, filesystems, removals
-from enforcer.lost.files import Promise
-from enforcer.model.clock import boot_ns
-from enforcer.model.errors import BadConfiguration
+from enforcer.linux.files import fs_shutdown
+from enforcer.node import files, removals
+from enforcer.node.files import Promise
 from enforcer.revoker import cut, main
 from enforcer.revoker.cut import Revoker
 from enforcer.revoker.disks import Disk
+from enforcer.util.clock import boot_ns
+from enforcer.util.errors import BadConfiguration
 
 
 @dataclass
@@ -164,7 +165,7 @@ def test_filesystems_that_hang_do_not_keep_the_disks(machine: Machine, monkeypat
     machine.deadline(0)
     let_go = threading.Event()
     monkeypatch.setattr(cut, "GRACE", 0.1 / LONG_S)
-    monkeypatch.setattr(filesystems, "reachable", lambda devs, root: let_go.wait(HANG_S))
+    monkeypatch.setattr(fs_shutdown, "reachable", lambda devs, root: let_go.wait(HANG_S))
     machine.turns()
     let_go.set()
     assert machine.state("sda") == "deleted" and not machine.resets
@@ -190,8 +191,8 @@ def test_it_gives_signs_of_life_while_filesystems_hang(
         return []
 
     monkeypatch.setattr(cut, "BEAT_NS", 10_000_000)
-    monkeypatch.setattr(filesystems, "reachable", lambda devs, root: [("8:0", "/mnt")])
-    monkeypatch.setattr(filesystems, where, hang)
+    monkeypatch.setattr(fs_shutdown, "reachable", lambda devs, root: [("8:0", "/mnt")])
+    monkeypatch.setattr(fs_shutdown, where, hang)
     machine.turns()
     assert len(beats) > 2 and machine.state("sda") == "deleted" and not machine.resets
 
@@ -203,8 +204,8 @@ def test_no_number_of_filesystems_that_hang_keeps_a_disk(machine: Machine, monke
     machine.deadline(0)
     let_go = threading.Event()
     monkeypatch.setattr(cut, "GRACE", 0.1 / LONG_S)
-    monkeypatch.setattr(filesystems, "reachable", lambda devs, root: [("8:0", f"/{n}") for n in range(4 * cut.WORKERS)])
-    monkeypatch.setattr(filesystems, "shut_down", lambda dev, path: let_go.wait(HANG_S))
+    monkeypatch.setattr(fs_shutdown, "reachable", lambda devs, root: [("8:0", f"/{n}") for n in range(4 * cut.WORKERS)])
+    monkeypatch.setattr(fs_shutdown, "shut_down", lambda dev, path: let_go.wait(HANG_S))
     machine.turns()
     let_go.set()
     assert machine.state("sda") == "deleted" and not machine.resets
@@ -332,10 +333,10 @@ def test_mounts_are_found_in_every_namespace(tmp_path: Path) -> None:
         (process / "root").symlink_to("/")
         (process / "mountinfo").write_text(line + "\n")
     (tmp_path / "proc/self").mkdir()
-    found = sorted(filesystems.reachable(["8:1", "8:2"], tmp_path))
+    found = sorted(fs_shutdown.reachable(["8:1", "8:2"], tmp_path))
     assert found == [("8:1", f"{tmp_path}/proc/7/root/mnt a"), ("8:2", f"{tmp_path}/proc/9/root/b")]
-    assert list(filesystems.reachable(["8:3"], tmp_path)) == []
-    assert not filesystems.shut_down("8:1", str(tmp_path)), "what is mounted over it is left alone"
+    assert list(fs_shutdown.reachable(["8:3"], tmp_path)) == []
+    assert not fs_shutdown.shut_down("8:1", str(tmp_path)), "what is mounted over it is left alone"
 
 
 def test_without_sysrq_it_says_so_and_is_not_started_again(tmp_path: Path) -> None:

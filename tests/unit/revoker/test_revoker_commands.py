@@ -12,9 +12,9 @@ import pytest
 from lab_groups import alive, make_group, start_stubborn
 from test_revoker import Machine, machine, soon_over
 
-from enforcer.lost import groups
-from enforcer.lost.files import read_beat
-from enforcer.lost.named import Named, write_named
+from enforcer.node import groups
+from enforcer.node.files import read_beat
+from enforcer.node.named import Named, write_named
 
 __all__ = ["machine", "soon_over"]
 

@@ -12,8 +12,8 @@ import pytest
 from lab_waiting import LONG_S
 from test_revoker import Machine, machine, soon_over
 
-from enforcer.lost import files, removals
-from enforcer.lost.removals import Kind
+from enforcer.node import files, removals
+from enforcer.node.removals import Kind
 from enforcer.revoker import cut, maps
 
 __all__ = ["machine", "soon_over"]

@@ -6,8 +6,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from enforcer.model.resource import DevNum
-from enforcer.storage.companions import Companions, companions
+from enforcer.model.disks.resource import DevNum
+from enforcer.storage.filesystems.companions import Companions, companions
 from tools.rig.disks import LabDisks
 
 A, B, C, D = (DevNum(8, minor) for minor in (0, 16, 32, 48))

@@ -22,8 +22,9 @@ from enforcer.storage.disk_access import OpenDisk
 # The child has the kernel end each of its ioctls with EINTR, by a filter of seccomp(2).
 INTERRUPTED = """
 import ctypes, errno, os, struct, sys
-from enforcer.model.reservation import Kind
-from enforcer.storage import nvme_commands, ports
+from enforcer.model.reservations.reservation import Kind
+from enforcer.storage.commands import nvme as nvme_commands
+from enforcer.storage.reservations import commands as ports
 from enforcer.storage.disk_access import OpenDisk
 
 disk = OpenDisk(os.open(os.devnull, os.O_RDONLY))

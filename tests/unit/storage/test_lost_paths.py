@@ -10,10 +10,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from lab_machine import A, C, three_luns
 
-from enforcer.model.resource import DevNum
-from enforcer.storage import inquiry, paths
-from enforcer.storage.identity import Identities
-from enforcer.storage.map_memory import MapMemory
+from enforcer.model.disks.resource import DevNum
+from enforcer.storage import paths
+from enforcer.storage.commands import inquiry
+from enforcer.storage.identity.map_memory import MapMemory
+from enforcer.storage.identity.resolve import Identities
 from tools.rig.disks import LabDisks
 from tools.rig.machine import Machine, lv_uuid, naa, page83
 

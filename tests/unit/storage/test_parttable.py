@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from enforcer.model.resource import Device, DevNum
+from enforcer.model.disks.resource import Device, DevNum
 from enforcer.storage import parttable
 from tools.rig.disks import LabDisks
 

@@ -11,9 +11,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from enforcer.model.resource import DevNum
-from enforcer.storage import dmtable, mounts, names, sysfs, uevents, vpd
+from enforcer.model.disks.resource import DevNum
+from enforcer.storage import dmtable, mounts, sysfs, uevents
 from enforcer.storage.dmtable import DmTableError, LowerDevice
+from enforcer.storage.identity import names, vpd
 from tools.rig.machine import designator, naa, page, page83
 
 anything = st.binary(max_size=4096)

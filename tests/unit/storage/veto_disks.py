@@ -7,7 +7,7 @@ import errno
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from enforcer.storage.vetoes.reservation import PersistentReserveIn
+from enforcer.storage.marks.reservation import PersistentReserveIn
 
 
 @dataclass

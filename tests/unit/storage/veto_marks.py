@@ -6,9 +6,9 @@ from __future__ import annotations
 from hypothesis import HealthCheck, settings
 from veto_disks import Image
 
-from enforcer.storage.vetoes.local import Local
-from enforcer.storage.vetoes.look import look
-from enforcer.storage.vetoes.marks import Mark
+from enforcer.storage.marks.local import Local
+from enforcer.storage.marks.look import look
+from enforcer.storage.marks.marks import Mark
 
 MIB = 1 << 20
 HERE = Local(

@@ -6,16 +6,16 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
-from enforcer.model.errors import EnforcerError
-from enforcer.model.resource import DevNum, ResourceId
-from enforcer.model.volumes import volume_name
+from enforcer.model.disks.resource import DevNum, ResourceId
+from enforcer.model.disks.volumes import volume_name
 from enforcer.storage import mounts
 from enforcer.umount import release
 from enforcer.umount.node_stacks import NodeStacks, Told
 from enforcer.umount.plan import shown
 from enforcer.umount.planner import Scene
-from enforcer.uses.namespaces import Namespace
-from enforcer.uses.subject import Mounts
+from enforcer.umount.users.namespaces import Namespace
+from enforcer.umount.users.subject import Mounts
+from enforcer.util.errors import EnforcerError
 from tools.rig.disks import LabDisks
 from tools.rig.machine import Machine, lv_uuid
 

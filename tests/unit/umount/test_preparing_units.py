@@ -14,7 +14,7 @@ pytestmark = [
     pytest.mark.thorough,
     pytest.mark.skipif(not lab_systemd.possible(), reason="systemd cannot run here in a namespace"),
 ]
-SCENES = Path(__file__).parent / "lab_preparing.py"
+SCENES = Path(__file__).parent / "lab_preparing_units.py"
 IDLE = "/bin/sleep 1000"
 
 

@@ -10,15 +10,15 @@ from uuid import UUID
 import pytest
 from lab_release import A, B, Node
 
-from enforcer._control_client import Client
-from enforcer._next_boot import layers
+from enforcer.boot.fstab import layers
+from enforcer.cli.commands import umount, uses
 from enforcer.cli.main import main
 from enforcer.cli.release import ThisSite
-from enforcer.cli.verbs import umount, uses
-from enforcer.model.errors import NotListening
+from enforcer.frontend.control_client import Client
 from enforcer.umount import carry_out, places, planner, releasing, stacks_below
 from enforcer.umount.plan import Plan, Step
-from enforcer.uses.subject import Subject
+from enforcer.umount.users.subject import Subject
+from enforcer.util.errors import NotListening
 
 
 class Holder(Node):
@@ -106,7 +106,7 @@ def test_without_the_option_the_stack_is_only_mentioned_and_a_later_release_find
     assert code == 0 and node.ran == ["umount"]
     assert "the md array /dev/md0 still runs" in said and "to release it: enforcer umount --release /srv" in said
     node.write("dev/vg/v", "")
-    monkeypatch.setattr("enforcer.uses.subject.Mounts.where", lambda *_: (None, node.dev("vg-v")))
+    monkeypatch.setattr("enforcer.umount.users.subject.Mounts.where", lambda *_: (None, node.dev("vg-v")))
     assert node.command(*confirmed(node, "--release"))[0] == 0 and node.ran[1:] == [*["lvchange"] * 3, "mdadm"]
 
 

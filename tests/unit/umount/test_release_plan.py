@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from lab_release import A, Node
 
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage import mounts
 from enforcer.storage.pools.zfs import Config
 from enforcer.umount import node_stacks, release

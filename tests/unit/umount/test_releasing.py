@@ -7,12 +7,12 @@ from dataclasses import replace
 
 import pytest
 
-from enforcer.model.errors import EnforcerError
-from enforcer.model.resource import ResourceId
+from enforcer.model.disks.resource import ResourceId
 from enforcer.umount import releasing
 from enforcer.umount.carry_out import Failed
 from enforcer.umount.node_stacks import Told
 from enforcer.umount.plan import Release, Step
+from enforcer.util.errors import EnforcerError
 
 DISK, POOL, OTHER = ResourceId("wwn-1"), ResourceId("name:pool:md-1"), ResourceId("wwn-2")
 STEPS = Step(("lvchange",), 60.0), Step(("mdadm",), 60.0)

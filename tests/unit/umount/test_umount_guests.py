@@ -13,11 +13,11 @@ import pytest
 from enforcer.storage.mounts import parse
 from enforcer.umount import guests, planner
 from enforcer.umount.plan import Command, Resource, Stop
-from enforcer.uses import managers
-from enforcer.uses.answer import Answer
-from enforcer.uses.namespaces import Namespace
-from enforcer.uses.owners import Kind, Owner
-from enforcer.uses.subject import Mounts, Subject
+from enforcer.umount.users import managers
+from enforcer.umount.users.answer import Answer
+from enforcer.umount.users.namespaces import Namespace
+from enforcer.umount.users.owners import Kind, Owner
+from enforcer.umount.users.subject import Mounts, Subject
 
 ID, UUID = "ab" * 32, "0f0e0d0c-0b0a-4908-8706-050403020100"
 PAYLOAD, CONMON, MAIN = 10, 11, 12

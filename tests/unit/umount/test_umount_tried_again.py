@@ -6,8 +6,8 @@ from __future__ import annotations
 import asyncio
 from unittest.mock import AsyncMock, Mock
 
-from enforcer.model.clock import boot_ns
-from enforcer.workflow.requests.clearing import Clearing
+from enforcer.daemon.prepare.before_umount import Clearing
+from enforcer.util.clock import boot_ns
 
 
 def test_no_second_plan_begins_before_the_first_is_taken_back() -> None:

@@ -8,11 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tools.lab import clusterfs, lvm, ways
 from tools.lab.cluster import Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Record, Story
-from tools.lab.vm import Node
-from tools.lab.ways import Way
+from tools.lab.uses import clusterfs, lvm, ways
+from tools.lab.uses.ways import Way
 
 UMOUNT = f"umount {ways.MOUNT_POINT}"
 PART_AT = 2048 * 512  # of the first partition; the first 64 KiB of a gfs2 are never written to

@@ -5,11 +5,12 @@ from __future__ import annotations
 
 import pytest
 
-from tools.lab import lvm, pace
+from tools.lab import pace
 from tools.lab.cluster import Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
-from tools.lab.ways import MOUNT_POINT
+from tools.lab.uses import lvm
+from tools.lab.uses.ways import MOUNT_POINT
 
 RULE = """
 [[rule]]

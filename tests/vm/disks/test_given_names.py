@@ -13,8 +13,8 @@ from uuid import UUID
 import pytest
 
 from tools.lab.cluster import POLICY, WWN, Cluster
-from tools.lab.disk import Made, SharedDisk
-from tools.lab.vm import Node
+from tools.lab.machines.disk import Made, SharedDisk
+from tools.lab.machines.vm import Node
 
 NOBODY = (9,)  # no node gets it as a SCSI disk with a WWN
 SETTINGS, RULES = "/etc/enforcer/enforcer.toml", "/run/policy.d/10-san.toml"

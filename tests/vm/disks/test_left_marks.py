@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from tools.lab import lvm
 from tools.lab.cluster import Cluster
 from tools.lab.ends import GATE_DOWN
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
-from tools.lab.ways import MOUNT_POINT
+from tools.lab.uses import lvm
+from tools.lab.uses.ways import MOUNT_POINT
 
 pytestmark = pytest.mark.disruptive
 

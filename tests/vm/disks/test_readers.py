@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import PATIENCE, Cluster
 from tools.lab.ends import DAEMON_KILLED
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 pytestmark = pytest.mark.disruptive
 DIR = ways.MOUNT_POINT

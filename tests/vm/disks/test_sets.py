@@ -8,11 +8,12 @@ from dataclasses import dataclass
 
 import pytest
 
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import Cluster
-from tools.lab.disk import SharedDisk
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 
 @dataclass(frozen=True)

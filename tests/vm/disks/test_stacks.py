@@ -9,12 +9,13 @@ from functools import partial
 
 import pytest
 
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import Cluster
-from tools.lab.disk import SharedDisk
 from tools.lab.ends import DAEMON_KILLED, GATE_DOWN
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 MAP = "/dev/mapper/mpatha"
 

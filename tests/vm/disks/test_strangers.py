@@ -7,10 +7,10 @@ import sys
 
 import pytest
 
-from tools.lab import ways
 from tools.lab.cluster import CHECKOUT, Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 MOUNT, UMOUNT = "mount -t ext4 {} " + ways.MOUNT_POINT, f"umount {ways.MOUNT_POINT}"
 pytestmark = [pytest.mark.disruptive, pytest.mark.ci]

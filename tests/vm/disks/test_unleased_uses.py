@@ -3,8 +3,9 @@
 
 import pytest
 
-from enforcer.model.disk_facts import uses_in
-from tools.lab import pace, ways
+from enforcer.model.disks.disk_facts import uses_in
+from tools.lab import pace
+from tools.lab.uses import ways
 
 pytestmark = [pytest.mark.disruptive, pytest.mark.usefixtures("spoils")]
 

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 
 import pytest
 
-from enforcer.storage.vetoes import mmp
-from tools.lab import ways
+from enforcer.storage.marks import mmp
 from tools.lab.cluster import CHECKOUT, Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 
 @dataclass(frozen=True)
@@ -93,7 +93,7 @@ rmdir $C/core/fileio_0/lun7 $C/core/fileio_0; rm /run/lun7"""
 LOOK = """
 import fcntl, os, struct
 from enforcer.storage.disk_access import OpenDisk
-from enforcer.storage.vetoes import medium, reservation
+from enforcer.storage.marks import medium, reservation
 disks = sorted(d for d in os.listdir("/sys/block") if d.startswith("sd"))
 disks = [d for d in disks if "LIO" in open(f"/sys/block/{d}/device/vendor").read()]
 fds = [os.open(f"/dev/{d}", os.O_RDONLY | os.O_DIRECT) for d in disks]

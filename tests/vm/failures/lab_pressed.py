@@ -6,9 +6,9 @@ from __future__ import annotations
 import json
 
 from tools.lab.cluster import CHECKOUT, Cluster
-from tools.lab.disk import Made, SharedDisk
+from tools.lab.machines.disk import Made, SharedDisk
+from tools.lab.machines.vm import Node, Spawned
 from tools.lab.promise import CUT
-from tools.lab.vm import Node, Spawned
 
 LUNS = 60
 COMMAND_S = 4.5  # of each read of the slow LUN; QEMU answers the other commands itself

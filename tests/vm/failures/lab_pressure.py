@@ -16,7 +16,7 @@ from lab_pressed import Pressed
 
 from tools.lab import pace
 from tools.lab.cluster import CHECKOUT
-from tools.lab.disk import SharedDisk
+from tools.lab.machines.disk import SharedDisk
 from tools.lab.restarts import STARTS
 from tools.lab.story import NotAsTold, RefusedOrLate
 

@@ -9,12 +9,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from enforcer.model.errors import Exit
-from tools.lab import ways
+from enforcer.util.errors import Exit
 from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.ends import DAEMON_KILLED, KEEPER_KILLED
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 
 @pytest.fixture(scope="module")

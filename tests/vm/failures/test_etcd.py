@@ -13,11 +13,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import Cluster
-from tools.lab.etcd import EtcdServer, Record
+from tools.lab.machines.vm import Node
+from tools.lab.servers.etcd import EtcdServer, Record
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 LIVE = "/run/live"
 STOP_BOTH = "kill -STOP $(cat /run/enforcer/enforcerd.lock) $(pgrep -f '[e]nforcer.keeper.main')"

@@ -12,10 +12,11 @@ from statistics import median
 
 import pytest
 
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import CHECKOUT, Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 UNIT_TESTS = Path(__file__).parents[2] / "unit"
 ASKED = 6

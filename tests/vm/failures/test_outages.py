@@ -10,8 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tools.lab.cluster import Cluster
+from tools.lab.machines.vm import Node, Spawned
 from tools.lab.story import Story
-from tools.lab.vm import Node, Spawned
 
 LIVE = "/run/live"
 PATIENCE_S = 7.0  # for one write of a busy machine; the keeper would let a waiting one go on after 8 s

@@ -11,11 +11,12 @@ from typing import Any
 
 import pytest
 
-from tools.lab import lvm, pace
+from tools.lab import pace
 from tools.lab.cluster import Cluster
 from tools.lab.ends import GATE_DOWN
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import lvm
 
 pytestmark = [pytest.mark.disruptive, pytest.mark.soak]
 MODULES = "dm-thin-pool dm-raid dm-snapshot dm-cache dm-cache-smq raid1 btrfs vfat nls_cp437 nls_ascii nls_utf8 bcache"

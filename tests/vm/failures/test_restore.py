@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import time
 
-from tools.lab import pace, ways
-from tools.lab.backups import Backup
+from tools.lab import pace
 from tools.lab.cluster import Cluster
+from tools.lab.machines.vm import Node
+from tools.lab.servers.backups import Backup
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 MOUNT = "mount -t ext4 {} " + ways.MOUNT_POINT
 WRITE = f"date > {ways.MOUNT_POINT}/f && sync {ways.MOUNT_POINT}/f"

@@ -5,10 +5,10 @@ from __future__ import annotations
 
 import pytest
 
-from tools.lab import ways
 from tools.lab.cluster import Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 MOUNT = "mount -t ext4 {} " + ways.MOUNT_POINT
 pytestmark = pytest.mark.disruptive

@@ -7,10 +7,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import PATIENCE, Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 pytestmark = pytest.mark.disruptive
 

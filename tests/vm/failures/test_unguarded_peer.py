@@ -5,11 +5,12 @@ from __future__ import annotations
 
 import pytest
 
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import Cluster
 from tools.lab.ends import GATE_DOWN
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 pytestmark = pytest.mark.disruptive
 

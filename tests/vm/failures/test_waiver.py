@@ -11,9 +11,9 @@ import pytest
 from tools.lab import pace
 from tools.lab.cluster import Cluster
 from tools.lab.ends import DAEMON_KILLED, GATE_DOWN, KEEPER_KILLED
+from tools.lab.machines.vm import Node
 from tools.lab.promise import promise
 from tools.lab.story import Story
-from tools.lab.vm import Node
 
 pytestmark = pytest.mark.disruptive
 WATCHDOG = '[lost]\ncut = "0s"\nhypervisor_pauses = "no"\nwatchdog = "/dev/watchdog0"\nwatchdog_timeout = "10s"\n'

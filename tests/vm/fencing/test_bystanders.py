@@ -3,8 +3,10 @@
 
 import pytest
 
-from enforcer.model.disk_facts import uses_in
-from tools.lab import iscsi, pace, ways
+from enforcer.model.disks.disk_facts import uses_in
+from tools.lab import pace
+from tools.lab.servers import iscsi
+from tools.lab.uses import ways
 
 pytestmark = [pytest.mark.disruptive, pytest.mark.usefixtures("spoils")]
 

@@ -15,13 +15,13 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from enforcer.linux.priority import NICE
+from enforcer.linux.processes.priority import NICE
 from tools.bench import takeovers
 from tools.lab import pace
 from tools.lab.cluster import Cluster
-from tools.lab.disk import Request, SharedDisk
+from tools.lab.machines.disk import Request, SharedDisk
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
 from tools.test.at_end import Keep
 
 pytestmark = pytest.mark.disruptive

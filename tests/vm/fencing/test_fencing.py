@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import pytest
 
-from tools.lab import ways
 from tools.lab.cluster import Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.pace import until
 from tools.lab.story import RefusedOrLate, Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 pytestmark = pytest.mark.disruptive
 

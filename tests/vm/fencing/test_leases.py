@@ -17,7 +17,7 @@ import pytest
 
 from tools.lab import pace
 from tools.lab.cluster import Cluster
-from tools.lab.vm import Node
+from tools.lab.machines.vm import Node
 
 pytestmark = pytest.mark.disruptive
 

@@ -9,10 +9,11 @@ import time
 
 import pytest
 
-from tools.lab import iscsi, ways
 from tools.lab.cluster import Cluster
+from tools.lab.machines.vm import Node
+from tools.lab.servers import iscsi
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 pytestmark = pytest.mark.disruptive
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Types two drills of docs/drills.md on the shared pair. The storage's log judges who wrote when.
 
-tools/lab/page.py says how the page is read. A step in bold is done to the machine, and not typed. The commands have no
-terminal, so ``fence confirm`` asks nothing. The nodes keep the lab's ``[store]``, and have no systemd.
+tools/lab/systems/page.py says how the page is read. A step in bold is done to the machine, and not typed. The commands
+have no terminal, so ``fence confirm`` asks nothing. The nodes keep the lab's ``[store]``, and have no systemd.
 """
 
 from __future__ import annotations
@@ -14,11 +14,13 @@ from itertools import groupby, zip_longest
 
 import pytest
 
-from tools.lab import pace, page, ways
+from tools.lab import pace
 from tools.lab.cluster import CHECKOUT, Cluster
-from tools.lab.page import Command
+from tools.lab.machines.vm import Node
 from tools.lab.promise import promise
-from tools.lab.vm import Node
+from tools.lab.systems import page
+from tools.lab.systems.page import Command
+from tools.lab.uses import ways
 
 pytestmark = [pytest.mark.disruptive, pytest.mark.usefixtures("spoils")]
 

@@ -8,10 +8,11 @@ import time
 import pytest
 
 from enforcer import __version__
-from tools.lab import pace, variants, ways
+from tools.lab import pace, variants
 from tools.lab.cluster import CHECKOUT
 from tools.lab.ends import KEEPER_KILLED
 from tools.lab.promise import promise
+from tools.lab.uses import ways
 
 pytestmark = [pytest.mark.disruptive, pytest.mark.usefixtures("spoils")]
 
@@ -21,7 +22,8 @@ NEXT = """
 import fcntl, importlib, sys
 sys.path.insert(0, "")
 import enforcer.keeper.duties, enforcer.revoker.serving
-from enforcer.cluster.etcd import access, same_cluster, session
+from enforcer.stores.etcd.connection import access
+from enforcer.stores.etcd import same_cluster, session
 program = importlib.import_module(f"enforcer.{sys.argv[1]}.main")
 with open(f"/run/enforcer/{sys.argv[1]}.lock") as lock:
     open("/run/loaded", "w").close()

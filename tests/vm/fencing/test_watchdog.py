@@ -14,10 +14,11 @@ import time
 import pytest
 
 from tools.bench import takeovers
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import CHECKOUT, Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 from tools.test.at_end import Keep
 
 pytestmark = pytest.mark.disruptive
@@ -29,7 +30,8 @@ KEEPER = "$(pgrep -f '[e]nforcer.keeper.main')"
 HEIR = """
 import fcntl, sys
 sys.path.insert(0, "")
-import enforcer.keeper.duties, enforcer.keeper.main, enforcer.cluster.etcd.access, enforcer.cluster.etcd.session
+import enforcer.keeper.duties, enforcer.keeper.main
+import enforcer.stores.etcd.connection.access, enforcer.stores.etcd.session
 with open("/run/enforcer/keeper.lock") as lock:
     open("/run/heir", "w").close()
     fcntl.flock(lock, fcntl.LOCK_EX)

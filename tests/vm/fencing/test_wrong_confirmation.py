@@ -10,9 +10,9 @@ import pytest
 
 from tools.lab import pace
 from tools.lab.cluster import Cluster
-from tools.lab.disk import SharedDisk
-from tools.lab.vm import Spawned
-from tools.lab.volumes import Group, Place, touches
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.vm import Spawned
+from tools.lab.uses.volumes import Group, Place, touches
 
 pytestmark = pytest.mark.disruptive
 

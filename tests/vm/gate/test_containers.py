@@ -6,7 +6,7 @@ from __future__ import annotations
 import json
 import sys
 
-from enforcer.model.errors import Exit
+from enforcer.util.errors import Exit
 from tools.lab import pace, variants
 from tools.lab.cluster import CHECKOUT
 

@@ -9,9 +9,9 @@ import pytest
 
 from tools.lab import pace
 from tools.lab.cluster import Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
-from tools.lab.volumes import Group
+from tools.lab.uses.volumes import Group
 
 SYSCTL = "kernel.yama.ptrace_scope"
 HARDEN = f"sysctl {SYSCTL}=3"

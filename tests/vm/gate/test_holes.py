@@ -9,7 +9,7 @@ import pytest
 
 from tools.lab import variants
 from tools.lab.cluster import CHECKOUT, Cluster
-from tools.lab.vm import Node
+from tools.lab.machines.vm import Node
 
 pytestmark = pytest.mark.disruptive
 PINS = "/sys/fs/bpf/enforcer"

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from tools.lab import ways
 from tools.lab.cluster import Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
-HOW = ("call", "worker", "poller", "between")  # who carries out a request to io_uring: tools/lab/uring.c
+HOW = ("call", "worker", "poller", "between")  # who carries out a request to io_uring: tools/lab/uses/uring.c
 TASK_WORK = ("linked", "between")  # the ring's own work interrupts these
 TARGETS = "/sys/kernel/config/target"
 STORE = f"{TARGETS}/core/iblock_0/lab"

@@ -10,10 +10,11 @@ from typing import Any
 
 import pytest
 
-from enforcer.model.resource import DevNum
-from tools.lab import pace, ways
+from enforcer.model.disks.resource import DevNum
+from tools.lab import pace
 from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.story import Story
+from tools.lab.uses import ways
 
 PID = "$(cat /run/enforcer/enforcerd.lock)"
 RULE = "/run/policy.d/05-local.toml"

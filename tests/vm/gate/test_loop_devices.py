@@ -8,11 +8,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from tools.lab import ways
 from tools.lab.cluster import Cluster
 from tools.lab.ends import DAEMON_KILLED
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 LOOP, ATTACHED = "/dev/loop6", "/sys/block/loop6/loop"
 NO_LOOPS = """

@@ -5,10 +5,11 @@ from __future__ import annotations
 
 import pytest
 
-from tools.lab import pace, raw
+from tools.lab import pace
 from tools.lab.cluster import Cluster
-from tools.lab.disk import SharedDisk
-from tools.lab.raw import Witness, sender
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.uses import raw
+from tools.lab.uses.raw import Witness, sender
 
 POLICY = '[[rule]]\nid = "nvme"\non = ["write-open"]\nmatch = { device = ["eui-*", "nvme*"] }\nwait = "0s"\n'
 NOBODY = (0,)  # as a SCSI disk

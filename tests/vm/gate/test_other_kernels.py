@@ -11,7 +11,7 @@ import pytest
 
 from tools.lab import pace, variants
 from tools.lab.cluster import CHECKOUT, Cluster
-from tools.lab.vm import Node
+from tools.lab.machines.vm import Node
 from tools.packaging import bpf
 
 pytestmark = pytest.mark.disruptive

@@ -7,11 +7,12 @@ import time
 
 import pytest
 
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import Cluster
 from tools.lab.ends import GATE_DOWN
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 HAMMER = """
 import ctypes, os

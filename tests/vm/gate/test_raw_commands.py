@@ -7,9 +7,10 @@ from functools import partial
 
 import pytest
 
-from tools.lab import pace, raw
-from tools.lab.raw import EPERM, SG_RAW, Witness, character_device, sender
-from tools.lab.ways import MOUNT_POINT
+from tools.lab import pace
+from tools.lab.uses import raw
+from tools.lab.uses.raw import EPERM, SG_RAW, Witness, character_device, sender
+from tools.lab.uses.ways import MOUNT_POINT
 
 WAITING = (("sg-io", ""), ("send-command", ""), ("packet", ""), ("sg-io", "scsi_generic"), ("sg-io-v4", "bsg"))
 NOT_WAITING = (("sg-io-32", ""), ("sg-io-32", "scsi_generic"))

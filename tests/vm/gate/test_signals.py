@@ -7,7 +7,7 @@ import pytest
 
 from tools.lab import pace
 from tools.lab.cluster import Cluster
-from tools.lab.vm import Node
+from tools.lab.machines.vm import Node
 
 # a parent that only looks on; the child has handlers with SA_RESTART, as every Go program has for SIGURG
 WAITER = """

@@ -9,10 +9,11 @@ from typing import Any
 
 import pytest
 
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import EXPORT, Cluster
+from tools.lab.machines.vm import CommandFailed, Node
 from tools.lab.story import Story
-from tools.lab.vm import CommandFailed, Node
+from tools.lab.uses import ways
 
 RULE = f"""
 [[rule]]

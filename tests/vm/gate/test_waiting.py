@@ -8,10 +8,11 @@ import time
 import pytest
 
 from tools.bench import takeovers
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import PATIENCE, Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 from tools.test.at_end import Keep
 
 RULES = "/run/policy.d/10-san.toml"

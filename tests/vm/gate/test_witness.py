@@ -12,10 +12,11 @@ from typing import Any
 
 import pytest
 
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import CHECKOUT, Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 from tools.shipped.witness.compare import Comparison, compare
 
 Lines = list[dict[str, Any]]

@@ -14,8 +14,8 @@ from lab_pods import ONE, REFUSED, TWO, conflicts, leases, start_writer, verdict
 
 from enforcer import __version__
 from enforcer.chart import places
-from enforcer.cluster.kubernetes.node_label import LABEL
 from enforcer.install import layout
+from enforcer.stores.kubernetes.nodes.node_label import LABEL
 from tools.lab import pace
 from tools.lab.kubernetes import chart, programs
 from tools.lab.kubernetes import site as sites

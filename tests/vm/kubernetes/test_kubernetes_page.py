@@ -8,11 +8,11 @@ import re
 import subprocess
 from pathlib import Path
 
-from enforcer.cluster.kubernetes.node_label import LABEL
-from tools.lab.images import CHECKOUT
+from enforcer.stores.kubernetes.nodes.node_label import LABEL
 from tools.lab.kubernetes import kubelet, workloads
 from tools.lab.kubernetes.site import Site
 from tools.lab.kubernetes.workloads import Claim
+from tools.lab.machines.images import CHECKOUT
 from tools.lab.san import fabric
 
 PAGE = CHECKOUT / "docs/kubernetes.md"

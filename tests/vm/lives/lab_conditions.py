@@ -12,7 +12,7 @@ from lab_run import Run, StepFailed
 
 from tools.lab import pace
 from tools.lab.cluster import Cluster
-from tools.lab.disk import SharedDisk
+from tools.lab.machines.disk import SharedDisk
 from tools.lab.story import NotAsTold, RefusedOrLate
 
 Condition = Callable[[Run], None]

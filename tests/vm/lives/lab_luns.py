@@ -9,10 +9,10 @@ import time
 from collections.abc import Iterator
 
 from tools.lab import pace
-from tools.lab.channel import QmpError
 from tools.lab.cluster import Cluster
-from tools.lab.disk import SharedDisk
-from tools.lab.vm import Node
+from tools.lab.machines.channel import QmpError
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.vm import Node
 
 _WWN = 0x5000C50011FE0000  # the lab's rule "san" guards these, and lets no caller wait
 _LOCAL_WWN = 0x5000D10011FE0000

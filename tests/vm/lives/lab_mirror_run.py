@@ -10,8 +10,8 @@ import lab_luns
 from lab_run import DataDamaged, Run, SecondWriter, StepFailed
 
 from tools.lab import pace
+from tools.lab.machines.vm import Node
 from tools.lab.story import NotAsTold
-from tools.lab.vm import Node
 
 
 class MirrorRun(Run):

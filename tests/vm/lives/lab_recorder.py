@@ -35,7 +35,7 @@ def _ledger(tables):
 
 
 def _daemon():
-    from enforcer.daemon.gate import Gate
+    from enforcer.daemon.judging.gate import Gate
     from enforcer.daemon.main import main
 
     serve = Gate.serve

@@ -16,10 +16,10 @@ from lab_shell import Shell
 
 from tools.lab import pace
 from tools.lab.cluster import Cluster, NotFree
-from tools.lab.disk import SharedDisk
 from tools.lab.ends import GATE_DOWN
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.vm import Node, Result
 from tools.lab.story import NotAsTold
-from tools.lab.vm import Node, Result
 
 _RAW_WRITES = "for disk in $DISKS; do dd if=/dev/zero of=$disk bs=4k count=1 oflag=direct || true; done"
 _REPEATING_DRBDADM = f"""drbdadm() {{

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 
 from lab_life import Life
 
-from tools.lab.vm import Node, Result
+from tools.lab.machines.vm import Node, Result
 
 _BLOCK = 4096
 _DATA = random.Random(0).randbytes(32 * _BLOCK)

@@ -13,7 +13,7 @@ import pytest
 
 from tools.lab import zfs
 from tools.lab.cluster import EXPORT, Cluster
-from tools.lab.vm import Node
+from tools.lab.machines.vm import Node
 
 PLACE = "/run/zfs"  # a node's copy of the directory that tools/lab/zfs.py makes
 

@@ -14,7 +14,7 @@ import pytest
 from lab_pools import Scene, scene
 
 from enforcer.kernel import abi
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from tools.lab import pace
 from tools.lab.cluster import CHECKOUT
 from tools.simulation import record

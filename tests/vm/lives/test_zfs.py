@@ -13,9 +13,9 @@ from lab_pools import scene
 
 from tools.lab import pace
 from tools.lab.ends import GATE_DOWN
-from tools.lab.guest import Drive, Guest
 from tools.lab.promise import promise
-from tools.lab.volumes import Group
+from tools.lab.uses.guest import Drive, Guest
+from tools.lab.uses.volumes import Group
 
 CREATE = "zpool create -o cachefile=none -O mountpoint=$M tank"
 IMPORT = "zpool import -d ${A}1 -d ${B}1 tank"

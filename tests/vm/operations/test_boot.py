@@ -13,11 +13,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from tools.lab import debian, pace, packaged, server
-from tools.lab.disk import Made, SharedDisk
+from tools.lab import debian, pace
 from tools.lab.lab import Lab
-from tools.lab.packaged import Site
-from tools.lab.vm import Node
+from tools.lab.machines.disk import Made, SharedDisk
+from tools.lab.machines.vm import Node
+from tools.lab.systems import packaged, server
+from tools.lab.systems.packaged import Site
 
 NAMES = ("late", "slow", "old", "held")
 WWNS = {name: packaged.OWN + number for number, name in enumerate(NAMES)}

@@ -5,7 +5,7 @@ from tools.lab.cluster import CHECKOUT
 
 REPLACE = """
 from pathlib import Path
-from enforcer._hold import boot_files
+from enforcer.boot.hold import boot_files
 boot_files.replace(Path("/tmp/boot/6.12/new"), Path("/tmp/boot/6.12/image"), Path("/"))
 """
 FAILING_FREEZE = """

@@ -8,9 +8,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from tools.lab import debian, grub, packaged
+from tools.lab import debian
 from tools.lab.lab import Lab
-from tools.lab.packaged import Site
+from tools.lab.systems import grub, packaged
+from tools.lab.systems.packaged import Site
 
 PROXMOX = "lsm=lockdown,yama,integrity,apparmor"
 FILES = "find /etc/default /boot/grub/grub.cfg -type f | sort | xargs sha256sum"

@@ -8,11 +8,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from tools.lab import debian, pace, packaged, server, zfs
-from tools.lab.disk import SharedDisk
+from tools.lab import debian, pace, zfs
 from tools.lab.lab import Lab
-from tools.lab.packaged import Site
-from tools.lab.vm import Node
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.vm import Node
+from tools.lab.systems import packaged, server
+from tools.lab.systems.packaged import Site
 
 SHARED = packaged.OWN
 LOCAL = 0x5000C60015EA71AC

@@ -5,8 +5,9 @@ from __future__ import annotations
 
 import pytest
 
-from tools.lab import pace, packaged
-from tools.lab.packaged import FSTAB, Site
+from tools.lab import pace
+from tools.lab.systems import packaged
+from tools.lab.systems.packaged import FSTAB, Site
 
 SETTINGS = "/etc/enforcer/enforcer.toml"
 WRITE = "mountpoint /srv/db && echo x > /srv/db/f && sync /srv/db/f"

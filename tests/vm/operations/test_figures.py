@@ -12,7 +12,7 @@ import pytest
 from tools.bench import figures
 from tools.bench.figures import RSS_LIMIT_MB, STORM
 from tools.lab.cluster import Cluster
-from tools.lab.vm import Node
+from tools.lab.machines.vm import Node
 from tools.test.at_end import Keep
 
 

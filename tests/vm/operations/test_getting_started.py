@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Types docs/getting-started.md on two Debian 13 machines that share a disk and three members of etcd, over TLS.
 
-tools/lab/page.py says how the page is read. node-1 writes to the disk from before the installation until the page
-unmounts it. The host builds the package with ``make deb``, and compiles its modules, because an emulated CPU needs
+tools/lab/systems/page.py says how the page is read. node-1 writes to the disk from before the installation until the
+page unmounts it. The host builds the package with ``make deb``, and compiles its modules, because an emulated CPU needs
 minutes for that. In test_package.py the guest compiles them.
 """
 
@@ -19,12 +19,14 @@ from typing import Any
 import pytest
 import trustme
 
-from tools.lab import bytecode, debian, network, packaged, page, server
+from tools.lab import debian
 from tools.lab.debian import Debian
-from tools.lab.disk import Made, SharedDisk
-from tools.lab.images import CHECKOUT
 from tools.lab.lab import Lab
-from tools.lab.reader import HOME, Reader, commands
+from tools.lab.machines import network
+from tools.lab.machines.disk import Made, SharedDisk
+from tools.lab.machines.images import CHECKOUT
+from tools.lab.systems import bytecode, packaged, page, server
+from tools.lab.systems.reader import HOME, Reader, commands
 
 PAGE = "docs/getting-started.md"
 # The page's example values, and the lab's. The names of the nodes, and the disk's name and WWN, are the same in both.
@@ -35,7 +37,7 @@ EXAMPLES = {
     "session-1.scope": "lab-agent.service",  # the unit of the reader's shell
 }
 MODULES = "/usr/lib/python3/dist-packages/enforcer"
-UNUSED_MODULE = f"{MODULES}/cli/verbs/__pycache__/top"  # no command of the page would compile it
+UNUSED_MODULE = f"{MODULES}/cli/commands/__pycache__/top"  # no command of the page would compile it
 FSTAB = "/dev/sda1 /san ext4 noauto 0 0\n"
 # It ends at its first error. Each line goes through a new open, and to the disk.
 WRITER = """

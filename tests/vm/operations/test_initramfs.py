@@ -12,12 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from enforcer._hold import listing
+from enforcer.boot.hold import listing
 from enforcer.install import layout
-from tools.lab import kvm, real_initramfs
-from tools.lab.disk import SharedDisk
 from tools.lab.kernels import Kernel
 from tools.lab.lab import Lab
+from tools.lab.machines import kvm
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.systems import real_initramfs
 
 WWN = 0x5000C50015EA7400
 UUIDS = {"shared": ":".join(["1" * 8] * 4), "own": ":".join(["2" * 8] * 4)}

@@ -13,10 +13,11 @@ from pathlib import Path
 import pytest
 
 from enforcer import __version__
-from tools.lab import names, variants, ways
+from tools.lab import names, variants
 from tools.lab.cluster import CHECKOUT, Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 MOUNT, UMOUNT = "mount -t ext4 {} " + ways.MOUNT_POINT, f"umount {ways.MOUNT_POINT}"
 pytestmark = pytest.mark.disruptive

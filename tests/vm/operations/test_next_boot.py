@@ -11,12 +11,13 @@ import subprocess
 
 import pytest
 
-from enforcer.model import disk_facts
-from tools.lab import debian, pace, packaged, server
-from tools.lab.disk import Made, SharedDisk
+from enforcer.model.disks import disk_facts
+from tools.lab import debian, pace
 from tools.lab.lab import Lab
-from tools.lab.ports import free_ports
-from tools.lab.vm import Node
+from tools.lab.machines.disk import Made, SharedDisk
+from tools.lab.machines.vm import Node
+from tools.lab.servers.ports import free_ports
+from tools.lab.systems import packaged, server
 
 LUN = f"wwn-{packaged.OWN:#x}"
 FSTAB = f"/dev/disk/by-id/{LUN} /srv/db ext4 defaults 0 2\n/srv/db/home /export none bind 0 0\n"

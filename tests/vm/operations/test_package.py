@@ -9,8 +9,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tools.lab import pace, packaged, server
-from tools.lab.packaged import FSTAB, UNITS, Site
+from tools.lab import pace
+from tools.lab.systems import packaged, server
+from tools.lab.systems.packaged import FSTAB, UNITS, Site
 
 WRITE = "mountpoint /srv/db && echo x > /srv/db/f && sync /srv/db/f"
 

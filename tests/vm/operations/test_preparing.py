@@ -7,10 +7,12 @@ from collections.abc import Callable
 
 import pytest
 
-from tools.lab import iscsi, lvm, pace, ways
+from tools.lab import pace
 from tools.lab.cluster import Cluster
+from tools.lab.machines.vm import Node
+from tools.lab.servers import iscsi
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import lvm, ways
 
 VOLUME, HERE = "/dev/prepvg/data", "/run/prepared"
 RULE = f"""

@@ -14,10 +14,11 @@ from typing import Any
 
 import pytest
 
-from tools.lab import selinux, ways
 from tools.lab.cluster import CHECKOUT, WWN, Cluster
-from tools.lab.disk import Made, SharedDisk
-from tools.lab.vm import Node, Spawned
+from tools.lab.machines.disk import Made, SharedDisk
+from tools.lab.machines.vm import Node, Spawned
+from tools.lab.systems import selinux
+from tools.lab.uses import ways
 
 # It enters the domain as selinux.entering() does. A program would need labels on the files of /usr.
 CONFINED = f"""
@@ -164,7 +165,7 @@ def test_the_next_daemon_replaces_a_mount_without_the_label(pair: Confining) -> 
 
 def test_the_running_policy_tells_whom_sanlock_may_end(pair: Confining) -> None:
     program = """
-from enforcer.cli._sanlock_checks import of_signals
+from enforcer.cli.doctor.sanlock_checks import of_signals
 for domain in ("initrc_t", "sanlock_t"):
     print([*of_signals("system_u:system_r:sanlock_t:s0", f"system_u:system_r:{domain}:s0")])
 """

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tools.lab import ways
 from tools.lab.cluster import Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 RULE = f"""
 [[rule]]

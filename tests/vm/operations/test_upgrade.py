@@ -11,9 +11,10 @@ from pathlib import Path
 import pytest
 
 from enforcer.kernel import abi
-from tools.lab import variants, ways
+from tools.lab import variants
 from tools.lab.cluster import CHECKOUT, Cluster
-from tools.lab.vm import Node
+from tools.lab.machines.vm import Node
+from tools.lab.uses import ways
 
 SETTINGS = "/etc/enforcer/enforcer.toml"
 DAEMON = f"{sys.executable} -m enforcer.daemon.main"

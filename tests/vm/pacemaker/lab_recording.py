@@ -1,15 +1,17 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Records each cluster's CIB and its callers for tests/unit/cluster/test_pacemaker_guides.py, if LAB_RECORD is set."""
+"""Records each cluster's CIB and its callers for tests/unit/cluster/pacemaker/test_pacemaker_guides.py, if LAB_RECORD
+is set.
+"""
 
 from __future__ import annotations
 
 import json
 import os
 
-from tools.lab.images import CHECKOUT
+from tools.lab.machines.images import CHECKOUT
 
-SAMPLES = CHECKOUT / "tests/unit/cluster/guides"
-RULES = "/usr/lib/python3/dist-packages/enforcer/cluster/manager/pacemaker_rules.py"
+SAMPLES = CHECKOUT / "tests/unit/cluster/pacemaker/guides"
+RULES = "/usr/lib/python3/dist-packages/enforcer/cluster/pacemaker/pacemaker_rules.py"
 RECORD = "/var/log/enforcer/callers"
 HOOK = f"""
 def decide(picture, use, _decide=decide):

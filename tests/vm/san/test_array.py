@@ -13,10 +13,10 @@ import pytest
 
 from tools.lab import pace
 from tools.lab.ends import GATE_DOWN
+from tools.lab.machines.vm import LostVM
 from tools.lab.san import keys
 from tools.lab.san.fabric import ISCSI, NVME, PORTALS
 from tools.lab.san.record import RecordError
-from tools.lab.vm import LostVM
 
 MIB = 1 << 20
 CLOCKS_S = 0.5  # the array's clock is read by a round trip

@@ -10,7 +10,7 @@ from lab_paths import one_path, works
 from lab_reserved import fails, opens, other_daemon, roles, taken_over, writer, writers, writes_on
 
 from tools.lab import pace
-from tools.lab.images import CHECKOUT
+from tools.lab.machines.images import CHECKOUT
 from tools.lab.san.fabric import node_address
 
 # Two partitions. The block at 16 MiB of each lies on the device "slow", so a test can hold just these, and flushes.
@@ -33,7 +33,7 @@ sync
 AS_GUEST = """
 import sys
 from enforcer.daemon.main import main
-from enforcer.storage import _targets
+from enforcer.storage.reservations import targets as _targets
 _targets.is_passed_through = lambda *_: True
 sys.exit(main())
 """
@@ -49,7 +49,7 @@ result = target.attach("renamed", 2, "iscsi", 1, 1)
 """
 EVIDENCE = """
 from pathlib import Path
-from enforcer.storage._targets import is_passed_through, sign_of_lio
+from enforcer.storage.reservations.targets import is_passed_through, sign_of_lio
 result = {
     (disk / "device/vendor").read_text().strip(): [f(Path("/"), disk.name) for f in (sign_of_lio, is_passed_through)]
     for disk in Path("/sys/block").glob("sd*")
@@ -152,6 +152,6 @@ def test_lio_is_known_under_another_name_and_a_hypervisors_disk_as_such(reserved
     array.py(RENAMED, 60)
     works(san, one, "iscsiadm -m session --rescan && udevadm settle")
     for machine in (one, array):
-        machine.ask({"import": "enforcer.storage._targets", "from": str(CHECKOUT)}, 120)
+        machine.ask({"import": "enforcer.storage.reservations.targets", "from": str(CHECKOUT)}, 120)
     assert one.py(EVIDENCE, 60) == {"LIO-ORG": ["its vendor", False], "ACME": ["its identification page", False]}
     assert array.py(EVIDENCE, 60) == {"QEMU": ["", True]}

@@ -6,9 +6,10 @@ from __future__ import annotations
 import pytest
 from lab_paths import works
 
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.san import fabric
 from tools.lab.san.fabric import ISCSI
+from tools.lab.uses import ways
 
 TARGET, ODD = fabric.name(ISCSI), "iqn.2026-11.lab:Array_B"
 ONE, TWO, THREE = (fabric.portal_address(ISCSI, portal) for portal in fabric.PORTALS[ISCSI])

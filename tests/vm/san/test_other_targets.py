@@ -9,7 +9,7 @@ import pytest
 from lab_paths import refusal, works
 from lab_reserved import end, fails, opens, paused, taken_over, writer, writes_on
 
-from enforcer.storage.reservations import new_key
+from enforcer.storage.reservations.keys import new_key
 from tools.lab import pace
 from tools.lab.san.keys import Reserved
 from tools.lab.san.other_san import other_san

@@ -10,9 +10,10 @@ import pytest
 from lab_reserved import fails, filesystems, paused, writer, writers
 
 from enforcer.cli.fence_enforcer.metadata import METADATA
-from tools.lab import pace, pacemaker
-from tools.lab.images import CHECKOUT
+from tools.lab import pace
+from tools.lab.machines.images import CHECKOUT
 from tools.lab.san.reserved import ReservedSan
+from tools.lab.servers import pacemaker
 
 # Pacemaker gives the metadata a few seconds, and asks again for ever. An emulated Python needs longer to start.
 AGENT = f"""#!/bin/sh

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from tools.chaos import pair as chaos
-from tools.lab import moves, pace
+from tools.lab import pace
 from tools.lab.cluster import CHECKOUT
 from tools.lab.ends import KEEPER_KILLED
 from tools.lab.san.array import Volume
@@ -18,6 +18,7 @@ from tools.lab.san.fabric import ISCSI, PORTALS
 from tools.lab.san.initiator import Initiator
 from tools.lab.san.pair import Pair
 from tools.lab.story import Story
+from tools.lab.uses import moves
 
 HERE = "/run/m/a"
 PROMISED_S = 30

@@ -6,10 +6,11 @@ from __future__ import annotations
 import pytest
 from lab_paths import made, works
 
-from tools.lab import pace, raw
-from tools.lab.raw import EPERM, SG_RAW, Witness, character_device, sender
+from tools.lab import pace
 from tools.lab.san.fabric import ISCSI, NVME
 from tools.lab.san.stacks import Layer
+from tools.lab.uses import raw
+from tools.lab.uses.raw import EPERM, SG_RAW, Witness, character_device, sender
 
 WAITING = ("submit", "cmd", "cmd64", "cmd64-vec")
 NOT_WAITING = ("cmd-32", "uring", "uring-vec")

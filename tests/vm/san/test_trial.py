@@ -11,7 +11,7 @@ import pytest
 from lab_paths import one_plain_disk, refusal, works
 from lab_reserved import can_stop, end, fails, go_on, nothing_left, opens, stop_at, taken_over, writer, writes_on
 
-from tools.lab.images import CHECKOUT
+from tools.lab.machines.images import CHECKOUT
 
 both = pytest.mark.parametrize("name", ["lun", "namespace"])
 

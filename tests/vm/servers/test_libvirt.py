@@ -18,8 +18,8 @@ import pytest
 
 from tools.lab import pace
 from tools.lab.debian import Debian
-from tools.lab.disk import Request, SharedDisk
-from tools.lab.libvirt_hosts import FIRMWARE, Hosts, libvirt_hosts
+from tools.lab.machines.disk import Request, SharedDisk
+from tools.lab.systems.libvirt_hosts import FIRMWARE, Hosts, libvirt_hosts
 
 # The firmware knows only the old interrupt controller.
 DOMAIN = """<domain type='qemu'><name>web</name><uuid>{uuid}</uuid><memory unit='MiB'>4</memory>

@@ -8,10 +8,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from tools.lab import pace, pacemaker
+from tools.lab import pace
 from tools.lab.cluster import POLICY, Cluster
-from tools.lab.images import CHECKOUT
-from tools.lab.vm import Node
+from tools.lab.machines.images import CHECKOUT
+from tools.lab.machines.vm import Node
+from tools.lab.servers import pacemaker
 
 EXAMPLE = CHECKOUT / "policy/examples/pacemaker"
 RULES = POLICY.replace('deadline = "15s"', 'deadline = "30s"') + (EXAMPLE / "21-web-umount.toml").read_text()

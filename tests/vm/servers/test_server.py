@@ -12,9 +12,10 @@ from typing import Any
 
 import pytest
 
-from tools.lab import iscsi, pace
+from tools.lab import pace
 from tools.lab.debian import Debian
-from tools.lab.server import Server, server
+from tools.lab.servers import iscsi
+from tools.lab.systems.server import Server, server
 
 EXAMPLES = "/usr/share/doc/mount-enforcer/policy/examples"
 DATABASE = "postgresql@17-db.service"

@@ -7,12 +7,13 @@ import time
 
 import pytest
 
-from enforcer.daemon.rounds.reconcile import EVERY_S
-from tools.lab import pace, ways
+from enforcer.daemon.reconcile.reconcile import EVERY_S
+from tools.lab import pace
 from tools.lab.cluster import Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import NotAsTold, RefusedOrLate, Story
-from tools.lab.vm import Node
-from tools.lab.ways import Way
+from tools.lab.uses import ways
+from tools.lab.uses.ways import Way
 
 # Lets a stopped process go on until it has the device open for writing, and stops it there. It looks before everybody
 # else in the guest, so that the process cannot be through meanwhile, and seldom enough that the daemon can answer it.

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from tools.lab import ways
 from tools.lab.cluster import Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
-from tools.lab.ways import Way
+from tools.lab.uses import ways
+from tools.lab.uses.ways import Way
 
 
 @pytest.fixture

@@ -9,13 +9,13 @@ import pytest
 
 from tools.lab import pace
 from tools.lab.cluster import CHECKOUT, Cluster
-from tools.lab.vm import Node
+from tools.lab.machines.vm import Node
 
 LEFT = "losetup -a; ls -d /sys/block/md* /run/enforcer-selftest* /dev/.enf*; dmsetup ls | grep enf"
 MANY_ARRAYS = b"""
 import errno
 from enforcer.kernel.selftest.ways import WAYS, Subject, Way
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 
 go = next(way.go for way in WAYS if way.name == "md array member")
 unknown = Way("", go, errno.EAGAIN)  # the gate's answer to a member that it does not know

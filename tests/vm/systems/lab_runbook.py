@@ -10,14 +10,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 
-from tools.lab import bytecode, debian, network, pace, page, server
-from tools.lab.disk import Made, SharedDisk
-from tools.lab.etcd import EtcdServer
-from tools.lab.images import CHECKOUT
+from tools.lab import debian, pace
 from tools.lab.kubernetes.site import package
 from tools.lab.lab import Lab
-from tools.lab.ports import free_ports
+from tools.lab.machines import network
+from tools.lab.machines.disk import Made, SharedDisk
+from tools.lab.machines.images import CHECKOUT
 from tools.lab.san.debian_pair import _PACKAGES
+from tools.lab.servers.etcd import EtcdServer
+from tools.lab.servers.ports import free_ports
+from tools.lab.systems import bytecode, page, server
 
 WWN = 0x5000C50015EA7500
 DB, AUTO, OLD_LOCK, NEW_LOCK = (f"/dev/disk/by-id/wwn-{WWN + number:#x}" for number in range(4))

@@ -27,12 +27,14 @@ import trustme
 import yaml
 
 from enforcer import __version__
-from tools.lab import ansible, debian, network, packaged, server, warm_python
+from tools.lab import debian
 from tools.lab.debian import Debian
-from tools.lab.disk import Made, SharedDisk
-from tools.lab.images import CHECKOUT
 from tools.lab.lab import Lab
-from tools.lab.ports import free_ports
+from tools.lab.machines import network
+from tools.lab.machines.disk import Made, SharedDisk
+from tools.lab.machines.images import CHECKOUT
+from tools.lab.servers.ports import free_ports
+from tools.lab.systems import ansible, packaged, server, warm_python
 from tools.packaging import deb, tree
 
 pytestmark = pytest.mark.timeout(3600)

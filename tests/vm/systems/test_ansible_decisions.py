@@ -20,10 +20,10 @@ from unittest.mock import Mock
 import pytest
 import yaml
 
-from enforcer.cli import etcd_checks
-from enforcer.policy.generate import LEASE_DEFAULTS
+from enforcer.cli.setup import etcd_checks
+from enforcer.policy.editing.generate import LEASE_DEFAULTS
 from enforcer.settings import Settings
-from tools.lab import ansible
+from tools.lab.systems import ansible
 
 NODES = ("node-1", "node-2")
 PASSWORD = "Tr0ub4dor"

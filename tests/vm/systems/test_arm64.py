@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import json
 
-from tools.lab import arm64
+from tools.lab.machines import arm64
 
 SCRIPT = """
 python3 -m enforcer.daemon.main --verbose >/run/log 2>&1 &

@@ -6,8 +6,8 @@ from __future__ import annotations
 import json
 
 from tools.lab import pace
-from tools.lab.disk import SharedDisk
-from tools.lab.stack_site import stack_site
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.systems.stack_site import stack_site
 
 DISK = SharedDisk("lun0", 64 << 20, 0x5000C50015EA7D00)
 

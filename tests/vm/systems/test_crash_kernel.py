@@ -8,8 +8,9 @@ import gzip
 import json
 import time
 
-from tools.lab import debian, pace, server, stack_site
-from tools.lab.disk import SharedDisk
+from tools.lab import debian, pace
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.systems import server, stack_site
 
 PACKAGES = ("kdump-tools", "kexec-tools", "makedumpfile", "file")
 RESERVE = "crashkernel=512M-:192M"  # /etc/default/grub.d/kdump-tools.cfg

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tools.lab import debian, kernels, pace, packaged, server, variants
-from tools.lab.packaged import FSTAB, OWN, UNITS, Site
+from tools.lab import debian, kernels, pace, variants
+from tools.lab.systems import packaged, server
+from tools.lab.systems.packaged import FSTAB, OWN, UNITS, Site
 
 
 @pytest.fixture(scope="module")

@@ -18,8 +18,8 @@ from tools.lab import pace
 from tools.lab.cluster import grants
 from tools.lab.debian import Debian
 from tools.lab.kubernetes.site import PACKAGE, PATIENT, package
+from tools.lab.machines.vm import CommandFailed
 from tools.lab.san.debian_pair import DebianPair, debian_pair
-from tools.lab.vm import CommandFailed
 
 HERE = "/srv/db"
 RULE = "/etc/enforcer/policy.d/10-site.toml"

@@ -12,9 +12,10 @@ import tarfile
 
 import pytest
 
-from tools.lab import real_initramfs, zfs
-from tools.lab.disk import SharedDisk
-from tools.lab.stack_site import stack_site
+from tools.lab import zfs
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.systems import real_initramfs
+from tools.lab.systems.stack_site import stack_site
 
 WWN = 0x5000C50015EA7500
 SHARED = ("thin", "mirror", "cached", "vault", "container", "flat")

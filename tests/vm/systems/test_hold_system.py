@@ -13,8 +13,8 @@ import subprocess
 import pytest
 
 from tools.lab import pace
-from tools.lab.disk import SharedDisk
-from tools.lab.stack_site import stack_site
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.systems.stack_site import stack_site
 
 WWN = 0x5000C50015EA7300
 ROOT = SharedDisk("root", 6400 << 20, WWN, paths=2, partitions=",\n")

@@ -10,10 +10,10 @@ import json
 
 import pytest
 
-from enforcer._next_boot import homes
+from enforcer.boot.fstab import homes
 from tools.lab import pace
-from tools.lab.disk import SharedDisk
-from tools.lab.stack_site import stack_site
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.systems.stack_site import stack_site
 
 WWN = 0x5000C50015EA7C00
 NAMES = ("guests", "lined", "manual", "whole", "md0", "md1", "cached")

@@ -12,9 +12,9 @@ import shlex
 import pytest
 
 from tools.lab import pace
-from tools.lab.disk import SharedDisk
-from tools.lab.stack_site import stack_site
-from tools.lab.vm import Node
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.vm import Node
+from tools.lab.systems.stack_site import stack_site
 
 WWN = 0x5000C50015EA7B00
 DISKS = [SharedDisk(name, 64 << 20, WWN + number) for number, name in enumerate(("data", "wal", "idle", "own"))]

@@ -12,8 +12,8 @@ import json
 import pytest
 
 from tools.lab import pace
-from tools.lab.disk import SharedDisk
-from tools.lab.stack_site import stack_site
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.systems.stack_site import stack_site
 
 pytestmark = pytest.mark.timeout(0)  # each step has its own limits
 WWN = 0x5000C50015EA7E00

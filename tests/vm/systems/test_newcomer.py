@@ -13,7 +13,7 @@ import pytest
 
 from tools.lab import debian, pace
 from tools.lab.debian import CLONE, Debian, clone
-from tools.lab.disk import SharedDisk
+from tools.lab.machines.disk import SharedDisk
 from tools.lab.prerequisites import BUILD
 
 NOT_FOR_WATCHING = ("corosync", "etcd-server", "pacemaker", "sanlock", "watchdog")

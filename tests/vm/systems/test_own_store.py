@@ -6,9 +6,9 @@ from __future__ import annotations
 import pytest
 
 from tools.lab import pace
-from tools.lab.disk import SharedDisk
-from tools.lab.stack_site import stack_site
-from tools.lab.vm import Node
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.vm import Node
+from tools.lab.systems.stack_site import stack_site
 
 WWN = 0x5000C50015EA7900
 DISKS = [SharedDisk(name, 512 << 20, WWN + n) for n, name in enumerate(("etcd", "data", "md", "thin", "new"))]

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import pytest
 
-from tools.lab import debian, pace, real_initramfs
-from tools.lab.disk import SharedDisk
-from tools.lab.stack_site import stack_site
+from tools.lab import debian, pace
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.systems import real_initramfs
+from tools.lab.systems.stack_site import stack_site
 
 DISK = SharedDisk("thin", 128 << 20, 0x5000C50015EA7400)
 CREATE = f"""

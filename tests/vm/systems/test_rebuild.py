@@ -14,11 +14,12 @@ import sys
 import pytest
 
 from enforcer import __version__
-from tools.lab import bytecode, debian, real_initramfs, variants
-from tools.lab.disk import SharedDisk
-from tools.lab.images import CHECKOUT
+from tools.lab import debian, variants
 from tools.lab.kubernetes.site import package
-from tools.lab.stack_site import stack_site
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.images import CHECKOUT
+from tools.lab.systems import bytecode, real_initramfs
+from tools.lab.systems.stack_site import stack_site
 
 DISK = SharedDisk("thin", 128 << 20, 0x5000C50015EA7400)
 POLICY = f"""[[rule]]

@@ -15,7 +15,7 @@ import pytest
 from lab_runbook import DB, SETTINGS, USER, url
 
 from tools.lab import pace
-from tools.lab.etcd import Member
+from tools.lab.servers.etcd import Member
 
 OFF, ON, DEAD = "## Switching it off", "### Switching it on again", "## A dead node"
 NO_GATE = "test ! -e /sys/fs/bpf/enforcer; test $(systemctl is-active enforcerd) = inactive"

@@ -11,9 +11,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tools.lab import pace, packaged
-from tools.lab.packaged import OWN, Site
+from tools.lab import pace
 from tools.lab.promise import CUT
+from tools.lab.systems import packaged
+from tools.lab.systems.packaged import OWN, Site
 
 KINDS = ("suspend", "hibernate", "hybrid-sleep", "suspend-then-hibernate")
 MOUNT = f"mount /dev/disk/by-id/wwn-{OWN:#x} /mnt"

@@ -8,11 +8,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import Cluster
 from tools.lab.ends import KEEPER_KILLED
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 MD = ways.Way(
     "mdadm",

@@ -10,10 +10,11 @@ from typing import Any
 
 import pytest
 
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 EVENTS = "/run/events"
 PID = "$(cat /run/enforcer/enforcerd.lock)"

@@ -5,9 +5,10 @@ from __future__ import annotations
 
 import pytest
 
-from tools.lab import moves, pace
+from tools.lab import pace
 from tools.lab.ends import GATE_DOWN
-from tools.lab.ways import MOUNT_POINT
+from tools.lab.uses import moves
+from tools.lab.uses.ways import MOUNT_POINT
 
 pytestmark = pytest.mark.usefixtures("spoils")
 TRY_ALL = """

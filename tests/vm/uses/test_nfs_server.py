@@ -10,9 +10,9 @@ import pytest
 
 from tools.lab import pace
 from tools.lab.cluster import Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
 from tools.lab.unpacked import unpacked
-from tools.lab.vm import Node
 
 PLACE = "/srv/nfs data"
 SERVE = """set -e; export LD_LIBRARY_PATH=/opt

@@ -5,11 +5,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import Cluster
 from tools.lab.ends import GATE_DOWN
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 CONFIG = "/sys/kernel/config"
 BLOCK = f"{CONFIG}/target/core/iblock_0/lab"

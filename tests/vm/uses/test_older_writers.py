@@ -39,17 +39,17 @@ sys.path.insert(0, checkout)
 from pathlib import Path
 from enforcer.keeper.watchdog_feeding import used
 from enforcer.kernel.tables import open_pinned
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.ways_out.claims import is_claimed
+from enforcer.daemon.offline.claims import is_claimed
 pins, number = Path("/sys/fs/bpf/enforcer"), os.stat(path).st_rdev
 result = [used(open_pinned(pins)), is_claimed(DiskAccess(), pins, DevNum(os.major(number), os.minor(number)))]
 """
 READS_AGAIN = """
 import os, subprocess, sys
 sys.path.insert(0, checkout)
-from enforcer.model.resource import DevNum
-from enforcer.storage import usage
+from enforcer.model.disks.resource import DevNum
+from enforcer.storage.usage import scan as usage
 def left(path):
     number = os.stat(path).st_rdev
     return [each.sentence() for each in usage.read_again(found[DevNum(os.major(number), os.minor(number))])]

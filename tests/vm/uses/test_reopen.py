@@ -9,10 +9,11 @@ from dataclasses import dataclass
 
 import pytest
 
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import CHECKOUT, Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 PROGRAMS = 4
 SHOUTED_S = 10  # a double use is told within this
@@ -49,7 +50,7 @@ import sys
 sys.path.insert(0, checkout)
 from pathlib import Path
 from enforcer.kernel.tables import open_pinned
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 tables = open_pinned(Path("/sys/fs/bpf/enforcer"))
 result = {}
 for name in names:

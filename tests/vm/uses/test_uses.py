@@ -7,10 +7,11 @@ import time
 
 import pytest
 
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import Cluster
+from tools.lab.machines.vm import Node
 from tools.lab.story import Story
-from tools.lab.vm import Node
+from tools.lab.uses import ways
 
 WRITTEN_BYTES = 64 << 20
 

@@ -7,8 +7,9 @@ import re
 
 import pytest
 
-from tools.lab import lvm, pace
-from tools.lab.volumes import touches
+from tools.lab import pace
+from tools.lab.uses import lvm
+from tools.lab.uses.volumes import touches
 
 MOUNT = "mount /dev/vg/x /run/m && head -c 1M /dev/urandom > /run/m/f && sync && md5sum < /run/m/f"
 READ_ANEW = "echo 3 > /proc/sys/vm/drop_caches; md5sum < /run/m/f"

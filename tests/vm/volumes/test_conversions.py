@@ -5,8 +5,9 @@ from __future__ import annotations
 
 import pytest
 
-from tools.lab import lvm, pace
-from tools.lab.volumes import touches
+from tools.lab import pace
+from tools.lab.uses import lvm
+from tools.lab.uses.volumes import touches
 
 MODULES = "dm_cache dm_cache_smq dm_writecache dm_thin_pool dm_raid raid1 dm_integrity"
 FILL = "mount /dev/vg/{} /run/m && head -c 1M /dev/urandom > /run/m/f && sync && md5sum < /run/m/f"

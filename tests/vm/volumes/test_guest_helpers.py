@@ -12,13 +12,13 @@ import time
 
 import pytest
 
-from enforcer.workflow.volumes.handovers import OFFER_S
+from enforcer.daemon.lvm.handovers import OFFER_S
 from tools.lab import pace
 from tools.lab.cluster import EXPORT
-from tools.lab.guest import Guest
 from tools.lab.story import RefusedOrLate
 from tools.lab.unpacked import unpacked
-from tools.lab.volumes import touches
+from tools.lab.uses.guest import Guest
+from tools.lab.uses.volumes import touches
 
 RUN = "/var/run/qemu-server"
 STATE, EXPORTED = "/dev/vg/tpm", f"{RUN}/qsd-100-tpmstate0.fuse"

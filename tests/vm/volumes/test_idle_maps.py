@@ -9,8 +9,8 @@ import pytest
 
 from tools.lab import pace
 from tools.lab.ends import DAEMON_KILLED
-from tools.lab.guest import MIB, Drive, Guest
-from tools.lab.volumes import POLICY
+from tools.lab.uses.guest import MIB, Drive, Guest
+from tools.lab.uses.volumes import POLICY
 
 FILL = "mount /dev/vg/{} /run/m && head -c 1M /dev/urandom > /run/m/f && sync && md5sum < /run/m/f"
 READ = "dd if=/dev/mapper/vg-{} of=/dev/null bs=4k count=1"

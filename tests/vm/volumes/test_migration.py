@@ -10,7 +10,7 @@ import pytest
 
 from tools.lab import pace
 from tools.lab.ends import GATE_DOWN
-from tools.lab.guest import RESTORES, UUID, Drive, Guest
+from tools.lab.uses.guest import RESTORES, UUID, Drive, Guest
 
 KINDS = pytest.mark.parametrize("by_itself", [True, False], ids=["auto-read-only", "always-writable"])
 DD = "dd if=/dev/zero of=/dev/vg/disk count=1 conv=notrunc,fsync"
@@ -148,7 +148,7 @@ def test_only_the_same_guest_gets_the_volume_and_a_failed_migration_leaves_nothi
 
 @pytest.mark.parametrize("dies", ["source", pytest.param("target", marks=pytest.mark.soak)])
 def test_a_death_in_a_migration_frees_nothing(vg, cluster, one, two, dies):
-    """The node dies after the switch. tests/simulation/test_dead_holders.py tries the earlier moments."""
+    """The node dies after the switch. tests/simulation/fencing/test_dead_holders.py tries the earlier moments."""
     guest = Guest(vg, by_itself=False)
     guest.start(one)
     guest.start(two, incoming=True)

@@ -8,7 +8,7 @@ import re
 import pytest
 
 from tools.lab.cluster import CHECKOUT
-from tools.lab.volumes import volume_group
+from tools.lab.uses.volumes import volume_group
 
 # Each line is a node's number and a command, in the versions that the page names. The first makes an example image.
 LIVES = {

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from tools.lab.volumes import touches
+from tools.lab.uses.volumes import touches
 
 USE = "mount /dev/vg/{} /run/m && head -c 1M /dev/urandom > /run/m/f && sync"
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from tools.lab import pace
-from tools.lab.volumes import POLICY
+from tools.lab.uses.volumes import POLICY
 
 OLD, NEW = "wwn-0x5000c50015ea71ae", "wwn-0x5000c50015ea71ad"
 RULES = '[defaults]\nmulti_attached = "permit"\n' + POLICY.replace('"wwn-0x5000c5*"', f'"vg:vg", "{OLD}"')

@@ -9,9 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tools.lab import lvm, pace
+from tools.lab import pace
 from tools.lab.ends import DAEMON_KILLED, GATE_DOWN
-from tools.lab.volumes import POLICY, touches
+from tools.lab.uses import lvm
+from tools.lab.uses.volumes import POLICY, touches
 
 MOUNT = "mount /dev/vg/x /run/m && head -c 1M /dev/urandom > /run/m/f && sync && md5sum < /run/m/f"
 READ_ANEW = "echo 3 > /proc/sys/vm/drop_caches; md5sum < /run/m/f"

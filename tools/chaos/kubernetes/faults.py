@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 
-from enforcer.cluster.kubernetes.api import ROOT
+from enforcer.stores.kubernetes.connection.api import ROOT
 from tools.chaos.kubernetes.relay import Answer, Fate, Relay, Request, Send, unharmed
 from tools.chaos.kubernetes.site import Site, persist
 from tools.chaos.kubernetes.step import Step

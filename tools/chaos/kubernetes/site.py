@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from enforcer.cluster.kubernetes.api import ROOT
+from enforcer.stores.kubernetes.connection.api import ROOT
 from tools.chaos.kubernetes.judge import Judge
 from tools.chaos.kubernetes.link import Link
 from tools.chaos.kubernetes.relay import Relay

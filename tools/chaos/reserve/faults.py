@@ -15,9 +15,10 @@ from functools import partial
 from tools.chaos.reserve.scene import LIMIT_S, Scene
 from tools.chaos.san.machines import PORTALS
 from tools.chaos.san.runner import NotLive
-from tools.lab import pace, ways
+from tools.lab import pace
+from tools.lab.machines.vm import Node, Spawned
 from tools.lab.san.fabric import ISCSI, PASSIVE, Access
-from tools.lab.vm import Node, Spawned
+from tools.lab.uses import ways
 
 BOTH_WRITE_S = 1.0  # a deposed node that goes on has so long to write beside its successor
 # An eviction has reached the array by then, and a grant that does not wait for it has been made.

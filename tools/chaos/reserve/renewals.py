@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterator
 
 from tools.chaos.reserve.judge import SESSIONS
-from tools.lab.etcd import EtcdError, EtcdServer
+from tools.lab.servers.etcd import EtcdError, EtcdServer
 
 _EVERY_S = 1.0
 

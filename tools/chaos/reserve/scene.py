@@ -17,8 +17,8 @@ from tools.chaos.san.runner import PERIOD_MS, RENEW_S, NotLive
 from tools.chaos.uses import STAMP
 from tools.chaos.watch import Watch
 from tools.lab import pace
+from tools.lab.machines.vm import Node, Spawned
 from tools.lab.san.stacks import Stack
-from tools.lab.vm import Node, Spawned
 
 LIMIT_S = 40  # for whatever must happen by itself; the bench measures how long a takeover takes
 _ALARMS = """grep -c '"kind": *"alarm"' /var/log/enforcer/audit.jsonl"""

@@ -20,8 +20,9 @@ from tools.chaos.san.runner import NotLive
 from tools.chaos.san.session import SLACK_S, writes_since
 from tools.chaos.session import RES
 from tools.chaos.watch import Watch
-from tools.lab import pace, ways
-from tools.lab.vm import CommandFailed, GuestError
+from tools.lab import pace
+from tools.lab.machines.vm import CommandFailed, GuestError
+from tools.lab.uses import ways
 
 _LOGS = """
 tail -n 40 /run/enforcerd.log; tail -n 8 /run/keeper.log /run/multipathd.log

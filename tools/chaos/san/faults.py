@@ -14,10 +14,10 @@ from dataclasses import dataclass
 from tools.chaos.san.machines import PORTALS, SPARE, ChaosSan
 from tools.chaos.san.plan import Step
 from tools.chaos.uses import STAMP
+from tools.lab.machines.vm import Node
 from tools.lab.san.array import Volume
 from tools.lab.san.fabric import ISCSI
 from tools.lab.san.initiator import Initiator
-from tools.lab.vm import Node
 
 NOTICED_S = 7.0  # a node has found out by then that a portal is silent
 

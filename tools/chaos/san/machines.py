@@ -7,12 +7,12 @@ from collections.abc import Callable
 
 from tools.chaos.san.plan import STACKS
 from tools.lab import pace
+from tools.lab.machines.vm import Node, Spawned
 from tools.lab.san.array import Volume
 from tools.lab.san.cluster import San
 from tools.lab.san.fabric import ISCSI, NVME
 from tools.lab.san.initiator import Initiator
 from tools.lab.san.stacks import Stack
-from tools.lab.vm import Node, Spawned
 
 PORTALS = (1, 2)  # of both transports: each further path costs udev seconds at every login
 SPARE = 9  # LUN number and namespace ID

@@ -14,10 +14,11 @@ from tools.chaos.san.faults import ACTS, Scene
 from tools.chaos.san.machines import ChaosSan
 from tools.chaos.san.plan import NONE, POWER_OFF, Step
 from tools.chaos.uses import STAMP
-from tools.lab import pace, ways
+from tools.lab import pace
+from tools.lab.machines.vm import Node, Spawned
 from tools.lab.san.initiator import Initiator
 from tools.lab.san.stacks import Stack
-from tools.lab.vm import Node, Spawned
+from tools.lab.uses import ways
 
 HURT_S = 2.0  # both faults last so long at least
 PERIOD_MS = 300

@@ -15,7 +15,7 @@ from tools.chaos.san.runner import NotLive, Runner
 from tools.chaos.session import RES
 from tools.chaos.watch import Watch
 from tools.lab import pace
-from tools.lab.vm import CommandFailed, GuestError
+from tools.lab.machines.vm import CommandFailed, GuestError
 
 SLACK_S = 0.25  # the array's clock is read by a round trip
 EVERYTHING_EVERY = 20  # steps

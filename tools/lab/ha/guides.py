@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from tools.lab.ha._cib import clone, group, on_top, resource
+from tools.lab.ha.cib import clone, group, on_top, resource
 from tools.lab.san.array import Volume
 from tools.lab.san.fabric import ISCSI
 

@@ -9,14 +9,14 @@ import tempfile
 import time
 from collections.abc import Sequence
 
-from tools.lab import bytecode, page
 from tools.lab.debian import Debian
 from tools.lab.ha.guides import FIRST, LUNS, SECOND
 from tools.lab.ha.site import ETCD, LEASE_WWN, Site, host
-from tools.lab.images import CHECKOUT
 from tools.lab.kubernetes.site import PATIENT, package
-from tools.lab.reader import HOME, Reader, commands
+from tools.lab.machines.images import CHECKOUT
 from tools.lab.san.debian_pair import SANLOCK
+from tools.lab.systems import bytecode, page
+from tools.lab.systems.reader import HOME, Reader, commands
 
 _PAGE = "docs/pacemaker.md"
 _PACKAGE = f"{HOME}/mount-enforcer_lab.deb"

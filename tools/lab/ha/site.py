@@ -10,19 +10,21 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
-from tools.lab import debian, network, pace, packaged, server
+from tools.lab import debian, pace
 from tools.lab.debian import Debian
-from tools.lab.disk import SharedDisk
-from tools.lab.ha import _cib
-from tools.lab.ha._power import PowerSwitch
+from tools.lab.ha import cib
 from tools.lab.ha.guides import HERE, LOCAL_WWN, LUNS, SERVICE, Guide
+from tools.lab.ha.power import PowerSwitch
 from tools.lab.lab import Lab
+from tools.lab.machines import network
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.vm import LostVM, Node
 from tools.lab.san import fabric
 from tools.lab.san.array import Volume
 from tools.lab.san.cluster import add_array
 from tools.lab.san.debian_pair import LOG_IN
 from tools.lab.san.fabric import ISCSI
-from tools.lab.vm import LostVM, Node
+from tools.lab.systems import packaged, server
 
 _PACKAGES = (
     *packaged.DEPENDS,
@@ -51,7 +53,7 @@ nodelist {{
 """
 _SWITCH = {"ip": network.etcd_address(0), "pcmk_host_map": "node-1:01;node-2:02"}
 _FENCE_DEVICE = f"""<primitive id="power" class="stonith" type="fence_eps">
-{_cib.attributes("instance_attributes", "power", _SWITCH)}
+{cib.attributes("instance_attributes", "power", _SWITCH)}
 <operations><op id="power-start" name="start" interval="0" timeout="120s"/></operations></primitive>"""
 _REMOVE = """
 cibadmin --replace -o constraints -X '<constraints/>'; cibadmin --replace -o resources -x /run/bare.xml
@@ -59,7 +61,7 @@ crm_attribute -n stop-all-resources -v false; crm_resource -Q --refresh
 """
 _CIB = f"""<cib validate-with="pacemaker-4.0" epoch="1" num_updates="0" admin_epoch="0"><configuration>
 <crm_config/><nodes/><resources>{_FENCE_DEVICE}</resources><constraints/>
-<rsc_defaults>{_cib.attributes("meta_attributes", "defaults", {"resource-stickiness": "100"})}</rsc_defaults>
+<rsc_defaults>{cib.attributes("meta_attributes", "defaults", {"resource-stickiness": "100"})}</rsc_defaults>
 </configuration><status/></cib>
 """
 _START = f"""

@@ -13,8 +13,8 @@ from enforcer import __version__
 from tools.lab import pace
 from tools.lab.debian import Debian
 from tools.lab.ha import manual
-from tools.lab.ha._added_lun import AddedLun
-from tools.lab.ha._client import Clients
+from tools.lab.ha.added_lun import AddedLun
+from tools.lab.ha.client import Clients
 from tools.lab.ha.guides import ANY_GROUP, FIRST, HERE, LUNS, SECOND, SERVICE, VOLUME
 from tools.lab.ha.site import Site, host
 

@@ -9,8 +9,8 @@ import subprocess
 from pathlib import Path
 
 from enforcer import __version__
-from tools.lab.images import CHECKOUT
 from tools.lab.kubernetes import programs
+from tools.lab.machines.images import CHECKOUT
 from tools.packaging import image, runtime
 
 CHART = CHECKOUT / "tools/rollout/chart"

@@ -20,12 +20,12 @@ from typing import Any
 
 import trustme
 
-from enforcer.linux import atomic_file
+from enforcer.linux.files import atomic_file
 from tools.lab import pace, process
-from tools.lab.etcd import EtcdServer
-from tools.lab.images import CHECKOUT
 from tools.lab.kubernetes import programs
-from tools.lab.ports import free_ports
+from tools.lab.machines.images import CHECKOUT
+from tools.lab.servers.etcd import EtcdServer
+from tools.lab.servers.ports import free_ports
 
 MANIFEST = CHECKOUT / "tools/shipped/kubernetes/mount-enforcer.yaml"
 GROUP = "mount-enforcer.internal"

@@ -10,8 +10,8 @@ import json
 import tarfile
 from collections.abc import Mapping
 
-from tools.lab import initramfs, network
 from tools.lab.kubernetes.control_plane import ControlPlane
+from tools.lab.machines import initramfs, network
 from tools.lab.san import fabric
 
 PACKAGES = ("containerd", "crun", "multipath-tools", "open-iscsi")

@@ -22,8 +22,8 @@ import tomlkit
 
 from enforcer.install.kubernetes.files import first_rule
 from tools.lab import pace, process
-from tools.lab.images import CHECKOUT
 from tools.lab.kubernetes.control_plane import ControlPlane
+from tools.lab.machines.images import CHECKOUT
 
 ISCSI = "host3/session1"  # the shipped rule names disks that are attached in this way
 LOCAL = "host0"  # no rule names these

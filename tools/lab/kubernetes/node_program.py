@@ -23,11 +23,11 @@ from unittest import mock
 
 from enforcer import settings
 from enforcer.cli import main as cli
-from enforcer.daemon.core import Start
 from enforcer.daemon.service import Service
+from enforcer.daemon.wiring.core import Start
 from enforcer.keeper.duties import Keeper
 from enforcer.kernel import abi
-from enforcer.model.resource import DevNum
+from enforcer.model.disks.resource import DevNum
 from tools.lab import pace
 from tools.rig import many_luns
 from tools.rig.deadlines import Deadlines
@@ -184,8 +184,8 @@ async def _main(place: Path, system_uuid: str) -> None:
     (place / "run").mkdir()
     with (
         mock.patch("time.clock_gettime_ns", _clock_of_this_boot()),
-        mock.patch("enforcer.cluster.identity._BOOT_ID", place / "boot-id"),
-        mock.patch("enforcer.daemon.control._uid", lambda _: 0),  # whoever runs the lab is this machine's root
+        mock.patch("enforcer.node.identity._BOOT_ID", place / "boot-id"),
+        mock.patch("enforcer.daemon.control.server._uid", lambda _: 0),  # whoever runs the lab is this machine's root
     ):
         server = await asyncio.start_unix_server(Verbs(place, system_uuid).serve, place / "run/lab.new")
         (place / "run/lab.new").rename(place / "run/lab.sock")  # only now does it listen

@@ -20,7 +20,7 @@ from typing import Any
 
 from enforcer.install import layout
 from enforcer.model.places import CONTROL_SOCKET
-from tools.lab import debian, network, pace, packaged, process, server, ways
+from tools.lab import debian, pace, process
 from tools.lab.cluster import grants
 from tools.lab.debian import Debian
 from tools.lab.kubernetes import kubelet
@@ -28,9 +28,12 @@ from tools.lab.kubernetes.control_plane import ControlPlane
 from tools.lab.kubernetes.programs import NoKubernetes
 from tools.lab.kubernetes.workloads import Claim, Workloads
 from tools.lab.lab import Lab
+from tools.lab.machines import network
 from tools.lab.san import fabric
 from tools.lab.san.array import Volume
 from tools.lab.san.cluster import add_array
+from tools.lab.systems import packaged, server
+from tools.lab.uses import ways
 from tools.packaging import bpf, deb, tree
 
 PACKAGE = "/root/mount-enforcer.deb"

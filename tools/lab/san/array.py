@@ -10,12 +10,12 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from tools.lab.disk import SharedDisk
-from tools.lab.images import CHECKOUT
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.images import CHECKOUT
+from tools.lab.machines.vm import Node
 from tools.lab.san import fabric, record
 from tools.lab.san.fabric import Access
 from tools.lab.san.record import SECTOR, Record, RecordError, Write
-from tools.lab.vm import Node
 
 KERNEL = "6.18"  # the nvmet of 6.12 has no reservations
 MOST_MIB, MOST_VOLUMES = 512, 128  # each volume has room for the first on the array's disk, which is sparse

@@ -9,15 +9,15 @@ from typing import Any
 
 from tools.lab import pace
 from tools.lab.cluster import Cluster
-from tools.lab.disk import SharedDisk
 from tools.lab.kernels import newest
 from tools.lab.lab import Lab
-from tools.lab.network import Network
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.network import Network
+from tools.lab.machines.vm import Node
 from tools.lab.san import array, fabric
 from tools.lab.san.array import Array, Volume
 from tools.lab.san.fabric import ISCSI, NVME
 from tools.lab.san.initiator import Initiator
-from tools.lab.vm import Node
 
 POLICY = """
 [defaults]

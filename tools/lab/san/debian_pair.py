@@ -15,19 +15,20 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from enforcer.cluster.sanlock.area import Area
 from enforcer.model.places import CONTROL_SOCKET
 from enforcer.settings import Store
-from tools.lab import debian, packaged, process, server
+from enforcer.stores.sanlock.area import Area
+from tools.lab import debian, process
 from tools.lab.cluster import NAME, WWN
 from tools.lab.debian import Debian
-from tools.lab.disk import SharedDisk
 from tools.lab.lab import Lab
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.vm import CommandFailed, LostVM
 from tools.lab.san import fabric, keys
 from tools.lab.san.cluster import add_array
 from tools.lab.san.fabric import ISCSI
 from tools.lab.san.initiator import Initiator
-from tools.lab.vm import CommandFailed, LostVM
+from tools.lab.systems import packaged, server
 
 _PACKAGES = (*packaged.DEPENDS, "bpftool", "open-iscsi", "sg3-utils")
 _TARGET = f"iscsiadm -m node -T {fabric.name(ISCSI)} -p {fabric.portal_address(ISCSI, 1)}:{fabric.PORT[ISCSI]},1"

@@ -3,11 +3,11 @@
 
 from __future__ import annotations
 
+from tools.lab.machines.vm import Node
 from tools.lab.san import fabric, target
 from tools.lab.san.array import Volume
 from tools.lab.san.cluster import San
 from tools.lab.san.fabric import ISCSI
-from tools.lab.vm import Node
 
 _SUFFIX = "-gateway"
 _PLACE = 255  # among the LUNs of a portal, where no volume is

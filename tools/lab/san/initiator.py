@@ -7,10 +7,10 @@ import uuid
 from collections.abc import Iterator
 
 from tools.lab import pace
+from tools.lab.machines.vm import Node
 from tools.lab.san import fabric
 from tools.lab.san.array import Volume
 from tools.lab.san.fabric import ISCSI, NVME
-from tools.lab.vm import Node
 
 # Debian's default makes maps only of LUNs that somebody has listed. NVMe has the kernel's own multipath.
 MULTIPATH_CONF = """defaults {

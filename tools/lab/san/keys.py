@@ -8,10 +8,10 @@ import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from tools.lab.machines.vm import CommandFailed, Node
 from tools.lab.san.array import Volume
 from tools.lab.san.fabric import ISCSI
 from tools.lab.san.initiator import Initiator
-from tools.lab.vm import CommandFailed, Node
 
 _SCSI_TYPES = {
     "Write Exclusive": "WE",

@@ -6,10 +6,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from tools.lab import pace
+from tools.lab.machines.vm import CommandFailed, Node
 from tools.lab.san.fabric import ISCSI, PORTALS
 from tools.lab.san.reserved import ReservedSan
 from tools.lab.san.stacks import Layer, Stack
-from tools.lab.vm import CommandFailed, Node
 
 LUNS = 12
 

@@ -9,12 +9,13 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
-from tools.lab import network, pace
+from tools.lab import pace
 from tools.lab.cluster import Cluster
-from tools.lab.disk import SharedDisk
+from tools.lab.machines import network
+from tools.lab.machines.disk import SharedDisk
+from tools.lab.machines.vm import Node
 from tools.lab.san import keys
 from tools.lab.san.other_targets import BASE, Istgt, Target, Tgt
-from tools.lab.vm import Node
 
 POLICY = """
 [defaults]

@@ -15,8 +15,8 @@ from pathlib import Path
 from tools.lab import pace, process
 from tools.lab.debian_programs import this_machine
 from tools.lab.kernels import KernelError
-from tools.lab.listening import START_S
-from tools.lab.ports import free_ports
+from tools.lab.servers.listening import START_S
+from tools.lab.servers.ports import free_ports
 from tools.lab.unpacked import unpacked
 
 BASE = "iqn.2026-11.lab"

@@ -6,11 +6,11 @@ The guests have no systemd, so a script stands in for systemctl. It starts the r
 
 from __future__ import annotations
 
+from tools.lab.machines.vm import Node, Result
 from tools.lab.san.array import Volume
 from tools.lab.san.cluster import San
 from tools.lab.san.fabric import ISCSI, SUBNET
 from tools.lab.san.initiator import Initiator
-from tools.lab.vm import Node, Result
 
 POLICY = f"""
 [defaults]

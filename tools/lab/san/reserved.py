@@ -6,11 +6,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from tools.lab.machines.vm import CommandFailed, Node
 from tools.lab.san import keys
 from tools.lab.san.array import Volume
 from tools.lab.san.cluster import POLICY, San
 from tools.lab.san.initiator import Initiator
-from tools.lab.vm import CommandFailed, Node
 
 PATIENT_POLICY = POLICY.replace('"15s"', '"30s"') + 'wait  = "25s"\n'
 _LOST = """[lost]

@@ -5,10 +5,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from tools.lab.machines.vm import Node
 from tools.lab.san.array import Volume
 from tools.lab.san.cluster import San
 from tools.lab.story import NotAsTold, Story
-from tools.lab.vm import Node
 
 
 class SanStory(Story):

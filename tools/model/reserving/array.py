@@ -10,8 +10,8 @@ from __future__ import annotations
 from functools import cache
 from typing import NamedTuple
 
-from enforcer.model.reservation import Kind, Report
-from enforcer.storage.reservations import same_node
+from enforcer.model.reservations.reservation import Kind, Report
+from enforcer.storage.reservations.keys import same_node
 
 
 class Command(NamedTuple):

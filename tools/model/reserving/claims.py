@@ -17,11 +17,11 @@ from __future__ import annotations
 
 from functools import cache
 
+from enforcer.daemon.reservations import leaving
+from enforcer.daemon.reservations.leaving import Standing
 from enforcer.model.lease import Guarantee
-from enforcer.model.reservation import Report
-from enforcer.model.roster import Member, Role
-from enforcer.workflow.reservations import leaving
-from enforcer.workflow.reservations.leaving import Standing
+from enforcer.model.reservations.reservation import Report
+from enforcer.model.reservations.roster import Member, Role
 from tools.model.reserving.array import report
 from tools.model.reserving.state import (
     NAMES,

@@ -10,13 +10,13 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import cache
 
-from enforcer.cluster.claims import judge
+from enforcer.daemon.reservations import joining, leaving
+from enforcer.daemon.reservations.joining import End, Goal, Progress, Step
 from enforcer.model.lease import Claim, Liveness
-from enforcer.model.reservation import Kind, Report
-from enforcer.model.roster import Member, Role
-from enforcer.storage.reservations import key_of_node, same_node
-from enforcer.workflow.reservations import joining, leaving
-from enforcer.workflow.reservations.joining import End, Goal, Progress, Step
+from enforcer.model.reservations.reservation import Kind, Report
+from enforcer.model.reservations.roster import Member, Role
+from enforcer.storage.reservations.keys import key_of_node, same_node
+from enforcer.stores.claims import judge
 from tools.model.reserving.array import Command, carry_out, report
 from tools.model.reserving.claims import examined, permitted
 from tools.model.reserving.paths import withheld

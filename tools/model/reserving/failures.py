@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from enforcer.model.roster import Role
+from enforcer.model.reservations.roster import Role
 from tools.model.reserving.array import Array, carry_out
 from tools.model.reserving.claims import forgotten
 from tools.model.reserving.daemon import answered, next_command, told

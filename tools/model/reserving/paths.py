@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from enforcer.model.reservation import Kind
-from enforcer.model.roster import Role
+from enforcer.model.reservations.reservation import Kind
+from enforcer.model.reservations.roster import Role
 from tools.model.reserving.array import Command, carry_out, report
 from tools.model.reserving.state import Admission, Next, Node, Scenario, World, entry_of
 

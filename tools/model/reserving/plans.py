@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from enforcer.model.reservation import Kind
-from enforcer.model.roster import Member, Role
+from enforcer.model.reservations.reservation import Kind
+from enforcer.model.reservations.roster import Member, Role
 from tools.model.reserving.array import Array
 from tools.model.reserving.state import Node, Row, Scenario, Store, World, boot, key
 

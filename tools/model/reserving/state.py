@@ -9,13 +9,13 @@ from functools import cache
 from itertools import count
 from typing import NamedTuple
 
-from enforcer.cluster.claims import Witness
+from enforcer.daemon.reservations.joining import Progress, Step
+from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import Guarantee, Holder, Lease
-from enforcer.model.reservation import Kind, Report
-from enforcer.model.resource import Mode, ResourceId
-from enforcer.model.roster import Boot, Member, Role, Roster
-from enforcer.storage.reservations import key_of_node
-from enforcer.workflow.reservations.joining import Progress, Step
+from enforcer.model.reservations.reservation import Kind, Report
+from enforcer.model.reservations.roster import Boot, Member, Role, Roster
+from enforcer.storage.reservations.keys import key_of_node
+from enforcer.stores.claims import Witness
 from tools.model.reserving.array import Array, Command
 
 NAMES = ("node-1", "node-2", "node-3")

@@ -1,0 +1,227 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""One look at the node for the hold: which devices are enforced or exempt, and which stacks lie on them."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, replace
+from functools import cached_property
+from pathlib import Path
+from typing import NamedTuple
+
+from enforcer.boot.fstab.check import Finder
+from enforcer.boot.fstab.layers import Layer
+from enforcer.boot.hold import listing, udev
+from enforcer.boot.hold.listing import LIST, Place, Verdict, dashed
+from enforcer.boot.hold.members import Kind, Member, Metadata
+from enforcer.linux.distribution import text_of
+from enforcer.model.disks.resource import Device, DevNum, ResourceId
+from enforcer.model.findings import some
+from enforcer.policy.engine import Facts, Guarding, guards
+from enforcer.policy.rules import Policy, RuleMode
+from enforcer.storage import sysfs
+from enforcer.storage.identity import names
+from enforcer.storage.lvm.metadata import Volume
+
+
+class Seen(NamedTuple):
+    """A device, and what the cluster knows of it."""
+
+    device: Device
+    facts: Facts
+
+
+@dataclass(frozen=True, slots=True)
+class Stack:
+    """An md array, a member of bcache or a volume group, of which something is enforced."""
+
+    kind: Kind
+    name: str
+    members: Mapping[DevNum, Member]
+    metadata: Metadata | None = None
+    enforced: tuple[Volume, ...] = ()
+    exempt: tuple[Volume, ...] = ()  # all other visible volumes
+
+    @property
+    def active(self) -> list[Volume]:
+        """The enforced volumes that have metadata of their own, and write it once they run."""
+        return [each for each in self.enforced if self.metadata and not self.metadata.is_plain(each)]
+
+    def describe(self, volumes: Iterable[Volume] = ()) -> str:
+        if self.kind is not Kind.LVM:
+            return f"the {'md array' if self.kind is Kind.MD else 'bcache member'} {self.name}"
+        return some([f"{self.name}/{each.name}" for each in volumes])
+
+
+class Survey:
+    """It reads sysfs and udev's records, and no disk. Not for the loop."""
+
+    def __init__(
+        self,
+        root: Path,
+        policy: Policy,
+        devices: Mapping[DevNum, Seen],
+        own_paths: Iterable[str],
+        *,
+        with_audit: bool = False,
+        unheld: Collection[Layer] = (),
+    ) -> None:
+        """``own_paths``: devices that the system needs. ``with_audit`` takes mode audit for enforce."""
+        # The daemon may not have heard yet that a device has gone. It would replace what is remembered of it.
+        devices = {dev: each for dev, each in devices.items() if os.access(sysfs.link_of(root, dev), os.F_OK)}
+        self.root, self.policy, self.devices = root, policy, devices
+        self._with_audit, self.unheld = with_audit, unheld
+        self.finder = Finder(root, [each.device for each in devices.values()])
+        self.own_paths = [*own_paths]
+        named = {path: found for path in self.own_paths if (found := self.finder.find(path))}
+        # No line means a member of a stack, but a name such as sda1 may lead to one in this boot.
+        self.own = {path: device for path, device in named.items() if not udev.is_member(root, device.dev)}
+        self.arrays = [device for device, _ in devices.values() if re.fullmatch(r"md\w+", device.name) and device.below]
+        self.own |= {_off_key(rule, array): array for array in self.arrays if (rule := self._off_rule(array))}
+        self.exempt = {dev for dev, each in devices.items() if each.device.system}
+        self.exempt.update(dev for device in self.own.values() for dev in (device.dev, *device.below))
+        self.members: dict[DevNum, Member] = {}  # the caller reads the labels of ``to_read``
+        self.unread: set[DevNum] = set()
+
+    def sparing(self, paths: Iterable[str], layers: Collection[Layer]) -> Survey:
+        """Return the same look, in which these devices and layers are exempt too."""
+        own = (*self.own_paths, *paths)
+        other = Survey(self.root, self.policy, self.devices, own, unheld=layers)
+        other.members = {dev: member for dev, member in self.members.items() if dev in other.devices}
+        other.unread = self.unread
+        return other
+
+    def still_needs(self, key: str) -> bool:
+        """Tell whether a key of an earlier ``own`` still counts, although its device may be absent."""
+        if not key.startswith("off:"):
+            return key in self.own_paths
+        name = key.split(":")[1]
+        is_off = (rule := self.policy.rule(name)) is not None and rule.mode is RuleMode.OFF
+        return is_off and all(_off_key(name, array) != key for array in self.arrays)
+
+    def _off_rule(self, array: Device) -> str:
+        """Name the rule in mode off that fits an md array, or the whole group on it. Some volumes may be down."""
+        above = [each for each in self.devices.values() if array.dev in each.device.below]
+        groups = [
+            Seen(replace(device, aliases=tuple(name for name in device.aliases if name.startswith("vg:"))), facts)
+            for device, facts in above
+        ]
+        for group in ([self.devices[array.dev]], above + groups):
+            rules = [None if (x := guards(self.policy, *each)).guarded else self.policy.rule(x.rule) for each in group]
+            if rules and all(rule and rule.mode is RuleMode.OFF for rule in rules):
+                return rules[0].id if rules[0] else ""
+        return ""
+
+    def enforces(self, device: Device, facts: Facts) -> bool:
+        """Tell whether the policy would enforce on a device if it were not the system's."""
+        return self._is_enforced(guards(self.policy, replace(device, system=""), facts))
+
+    def _is_enforced(self, guarding: Guarding) -> bool:
+        return guarding.guarded and (self._with_audit or not guarding.audit) and guarding.default != "unknown"
+
+    @cached_property
+    def on_disks(self) -> list[Device]:
+        """The disks and their partitions. A LUN with a multipath map is seen through that."""
+        paths = {dev for dev, (device, _) in self.devices.items() if device.carrier and not device.below}
+        return [
+            device
+            for device, _ in self.devices.values()
+            if device.start is not None and device.size_bytes and not device.problem
+            if device.name.startswith("dm-") or paths.isdisjoint((device.dev, *device.below))
+        ]
+
+    @cached_property
+    def keys(self) -> dict[DevNum, str]:
+        return {device.dev: udev.disk_key(self.root, device.dev) for device in self.on_disks}
+
+    def place(self, dev: DevNum) -> Place:
+        return Place(self.keys.get(dev, ""), member.uuid if (member := self.members.get(dev)) else "")
+
+    def dm_uuid(self, dev: DevNum) -> str:
+        try:
+            return sysfs.read_text(f"{sysfs.link_of(self.root, dev)}/dm/uuid") or ""
+        except sysfs.Unreadable:
+            return ""
+
+    def volume(self, dev: DevNum) -> names.LvmUuid | None:
+        """Identify a logical volume, unless it is one of the layers that LVM adds to it."""
+        found = names.lvm_uuid(self.dm_uuid(dev)) if self.devices[dev].device.name.startswith("dm-") else None
+        return found if found and not found.layer else None
+
+    @cached_property
+    def own_volumes(self) -> set[names.LvmUuid]:
+        return {found for dev in self.exempt if dev in self.devices and (found := self.volume(dev))}
+
+    def to_read(self) -> list[Device]:
+        """List the devices whose labels matter. Others are left alone, so that a local disk may sleep."""
+        below_own = (self.devices[dev].device for dev in sorted(self.exempt & self.devices.keys()))
+        stacked = [each for each in below_own if each.start is None and udev.holds_volumes(self.root, each.dev)]
+        audit_too = Survey(self.root, self.policy, {}, (), with_audit=True)
+        guarded = {dev for dev, each in self.devices.items() if each.facts.seen_by or audit_too.enforces(*each)}
+        guarded.update(lower for dev in tuple(guarded) for lower in self.devices[dev].device.below)
+        listed = listing.parse(text_of(self.root / LIST))
+
+        def is_listed(dev: DevNum) -> bool:
+            """A rule for volumes fits no device while they are down, and the other nodes may be down too."""
+            uuid = udev.record(self.root, dev).properties.get("ID_FS_UUID_ENC", "") if listed.rules else ""
+            return listed.verdict(Place(uuid=uuid)) is not Verdict.FREE
+
+        return [each for each in (*self.on_disks, *stacked) if each.dev in guarded or is_listed(each.dev)]
+
+    def members_on_volumes(self) -> dict[DevNum, Member]:
+        """Ask udev for these, because an open of a volume would make its deactivation fail."""
+        found = {}
+        for dev in filter(self.volume, self.devices):
+            told = udev.record(self.root, dev).properties
+            if told.get("ID_FS_TYPE") in (Kind.MD, Kind.BCACHE):
+                name = told.get("ID_FS_LABEL", "").rpartition(":")[2]
+                found[dev] = Member(Kind(told["ID_FS_TYPE"]), told.get("ID_FS_UUID_ENC", ""), name)
+        return found
+
+    @cached_property
+    def stacks(self) -> list[Stack]:
+        together: dict[str, dict[DevNum, Member]] = {}
+        for dev, member in sorted(self.members.items()):
+            together.setdefault(member.metadata.group.uuid if member.metadata else member.uuid, {})[dev] = member
+        return sorted(filter(None, map(self._stack, together.values())), key=lambda stack: (stack.kind, stack.name))
+
+    def _stack(self, members: dict[DevNum, Member]) -> Stack | None:
+        first = next(iter(members.values()))
+        enforced = [dev for dev in members if self.enforces(*self.devices[dev])]
+        if first.kind is not Kind.LVM:
+            is_held = enforced and self.exempt.isdisjoint(members) and all(x.uuid != first.uuid for x in self.unheld)
+            return Stack(first.kind, first.name or first.uuid, members) if is_held else None
+        states = [each.metadata for each in members.values() if each.metadata]
+        if not states:
+            return None
+        newest = max(states, key=lambda each: each.group.seqno)
+        group, disk = newest.group, self.devices[[*enforced, *members][0]]
+        own = {each.lv for each in self.own_volumes if each.vg == group.uuid}
+        spared = {layer.uuid or layer.name for layer in self.unheld}
+        own.update(x.uuid for x in group.volumes.values() if spared & {dashed(x.uuid), f"{group.name}/{x.name}"})
+        own.update(part.uuid for uuid in own & group.by_uuid.keys() for part in group.parts(group.by_uuid[uuid]))
+        held, exempt = list[Volume](), list[Volume]()
+        for volume in (each for each in group.volumes.values() if each.visible):
+            guarding = guards(self.policy, as_device(disk.device, group.name, volume), disk.facts)
+            is_held = self._is_enforced(guarding) or (bool(enforced) and not guarding.rule)
+            (held if is_held and volume.uuid not in own else exempt).append(volume)
+        parts = {part.uuid for volume in held for part in group.parts(volume) if part.kind.endswith("pool")} - own
+        held += (volume for volume in exempt if volume.uuid in parts)  # such as the pool of an enforced thin volume
+        exempt = [volume for volume in exempt if volume.uuid not in parts]
+        if not (held or enforced):
+            return None
+        return Stack(Kind.LVM, group.name, members, newest, tuple(held), tuple(exempt))
+
+
+def _off_key(rule: str, array: Device) -> str:
+    return f"off:{rule}:{min(array.resources, default='')}"
+
+
+def as_device(disk: Device, group: str, volume: Volume) -> Device:
+    """Describe a volume as the rules would see it if it were active."""
+    resources = tuple(ResourceId(each.lun, (*each.path, f"lv-{volume.uuid}")) for each in disk.resources)
+    name = "-".join(each.replace("-", "--") for each in (group, volume.name))
+    aliases = (*map(str, resources), *names.of_map(name, f"LVM-{volume.uuid:0>64}"))
+    return replace(disk, resources=resources, aliases=aliases, system="", carrier=False)

@@ -1,0 +1,123 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``enforcer reservation``: try an idle LUN and say what its array can do, or clear its keys."""
+
+from __future__ import annotations
+
+import io
+import os
+import sys
+from argparse import Namespace
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+
+from enforcer.cli.planning.find_device import find, find_among
+from enforcer.frontend.control_client import Client
+from enforcer.frontend.output import Output
+from enforcer.model.disks.resource import Device
+from enforcer.util.errors import EnforcerError, Exit, PermissionRefused, UsageError
+from enforcer.util.escape import for_terminal
+from enforcer.util.json_fields import mappings, text
+
+TRIAL_S = 300.0  # an abort alone may take 40 s
+_VOLATILE = """\
+With reservation_volatile you accept a risk on all reserved LUNs. If the array restarts,
+a node that was evicted and still runs can write beside its successor. enforcerd then raises an alarm."""
+_UNSHOWN = """\
+The test has not shown that the storage refuses a write. If it does not, two nodes can write after a takeover.
+Before you rely on it, try that with a spare LUN: see "Setting up" in reservations.md of the manual."""
+_EVICTIONS = {"abort": "PREEMPT AND ABORT", "reset": "PREEMPT and a reset of the LUN"}
+_ONLY_ALONE = """\
+This node can evict only a holder that uses the LUN alone. Any other must be fenced.
+To lift that limit, let this machine log in to the storage array itself."""
+
+
+def run(options: Namespace, output: Output) -> int:
+    """Fails if the LUN is in use, no reservation can be promised on it, or keys stay."""
+    if getattr(options, "action", "") == "clear":
+        return _clear(options, output)
+    device = find_among(options.device, mappings(Client(options.socket).ask("who"), "devices"))
+    data = Client(options.socket, timeout=TRIAL_S).ask("reservation-test", {"lun": _lun(options, device)})
+    if options.json:
+        output.json({"schema": 1, **data})
+    else:
+        _show(data, output, getattr(options, "config", None))
+    return Exit.OK if data.get("fit") is True else Exit.FAILURE
+
+
+def _clear(options: Namespace, output: Output) -> int:
+    from enforcer import settings
+    from enforcer.cli import recorded
+    from enforcer.cli.clear_keys import ClearKeys
+    from enforcer.cli.planning.this_node import WAIT_S, remembered
+    from enforcer.daemon.offline.leftovers import Leftovers
+
+    if os.geteuid() != 0:
+        raise PermissionRefused("only root can clear keys", hint="sudo enforcer reservation clear DEVICE")
+    chosen = settings.for_repair(options.config)
+    leftovers = Leftovers(chosen)
+    lun = _lun(options, find(options.device, leftovers.devices))
+    nodes = (remembered(Path(chosen.paths.state_dir, "seen.json")) or {}).get(lun, ())
+    words = Output(sys.stderr) if options.json else output
+    record = partial(recorded.note, chosen, "enforcer reservation clear")
+    clearing = ClearKeys(leftovers, lun, nodes, Client(options.socket, timeout=WAIT_S), words, record)
+    removed = clearing.run(force=options.force, answers=None if options.yes else sys.stdin or io.StringIO())
+    if options.json:
+        output.json({"schema": 1, "lun": lun, "removed": [f"{key:#x}" for key in sorted(removed)]})
+    return Exit.OK
+
+
+def _lun(options: Namespace, device: Device) -> str:
+    """Raises EnforcerError unless the device is one whole LUN."""
+    if not device.resources or any(r.path for r in device.resources):
+        luns = " ".join(sorted({r.lun for r in device.resources}))
+        hint = f"a reservation covers all of a LUN; try {luns}" if luns else "enforcer who lists the LUNs"
+        raise UsageError(f"{for_terminal(options.device)} is not a whole LUN", hint=hint)
+    return device.resources[0].lun
+
+
+def _is_set(lun: str, config: Path | None, *, persists: bool) -> bool:
+    """True if this node's settings reserve the LUN already."""
+    from enforcer import settings
+    from enforcer.policy.lun_masks import LunMasks
+
+    try:
+        lost = settings.load(config, fencing=False).lost
+    except EnforcerError:
+        return False
+    return LunMasks(lost.reservation).fit(lun) and (persists or lost.reservation_volatile)
+
+
+def _show(data: Mapping[str, object], output: Output, config: Path | None) -> None:
+    from enforcer.cli.views import narrow
+    from enforcer.cli.views.render import cell
+
+    rows = []
+    for check in mappings(data, "checks"):
+        mark = ("ok", "green") if check.get("ok") is True else ("NO", "bold red")
+        rows.append((cell(text(check, "name")), cell(*mark), cell(text(check, "says", 1024), limit=1024)))
+    narrow.draw(output, [narrow.NarrowTable(("check", "result", "finding"), rows, sentences=True)])
+    output.line()
+    lun, eviction = text(data, "lun"), text(data, "eviction")
+    if eviction in _EVICTIONS:  # an older daemon does not tell
+        output.line(f"This node evicts by {_EVICTIONS[eviction]}: {text(data, 'eviction_reason', 1024)}.")
+    if data.get("fit") is not True:
+        output.line(f"No reservation can be promised on {lun}.")
+        return
+    output.line(f"{lun} has passed on this node, with the type {text(data, 'type')}.")
+    untried = "write" if eviction == "reset" else "write, reset"
+    output.line(f"No {untried} or loss of power was tried: for those, only the storage's own word stands.")
+    if data.get("evicts_beside_others") is False:
+        output.line(_ONLY_ALONE)
+    if data.get("refuses") is not True:
+        output.line(_UNSHOWN)
+    if data.get("shared") is not True:
+        output.line("It has passed only for use as a whole: not for partitions, volumes or a cluster filesystem.")
+    if data.get("persists") is not True:
+        output.line(_VOLATILE)
+    if _is_set(lun, config, persists=data.get("persists") is True):
+        output.line("The settings of this node name it already. Test it on the other nodes too.")
+        return
+    output.line("Test it on each node. Then add this to /etc/enforcer/enforcer.toml on all, and restart enforcerd:\n")
+    for line in str(data.get("setting", "")).splitlines():
+        output.line(for_terminal(line, 1024))

@@ -1,0 +1,17 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Records a command that has changed protection, and warns if that fails."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+
+from enforcer.settings import Settings
+from enforcer.util.escape import for_terminal
+
+
+def note(settings: Settings, command: str, reason: str, facts: Mapping[str, object] | None = None) -> None:
+    from enforcer.frontend import command_log
+
+    if trouble := command_log.record(settings, "command", reason, {"command": command, **(facts or {})}):
+        print(f"enforcer: {for_terminal(trouble, 1024)}", file=sys.stderr)

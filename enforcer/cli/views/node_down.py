@@ -1,0 +1,85 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What would become of each lease if some nodes died now. The ways are those of docs/takeover.md."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from shlex import quote
+
+from enforcer.model.lease_names import is_name
+from enforcer.settings import Fencing
+from enforcer.util.argparser import meant
+from enforcer.util.errors import EnforcerError
+from enforcer.util.json_fields import mapping, mappings, text, texts
+
+Told = Mapping[str, object]
+
+
+@dataclass(frozen=True, slots=True)
+class Fate:
+    """``outcome``: free, by-time, preempted, fenced, stranded or unknown. ``takers``: live nodes that see the LUN."""
+
+    resource: str
+    node: str
+    use: str
+    takers: list[str]
+    outcome: str
+    how: str
+    command: str = ""
+
+
+def fates(down: Collection[str], who: Told, status: Told, fencing: Fencing) -> list[Fate]:
+    """By the daemon's answers to ``who`` and ``status``, and this node's fence agents. Raises EnforcerError."""
+    if trouble := text(who, "trouble"):
+        raise EnforcerError(f"the leases are not known: {trouble}", hint="enforcer status")
+    nodes = mappings(who, "nodes")
+    known = {text(who, "node"), *(text(node, "node") for node in nodes)}
+    for name in down:
+        if name not in known:
+            raise EnforcerError(f"there is no node {name}{meant(name, known)}", hint="enforcer who lists them")
+    left = {text(x, "node"): {*texts(x, "luns")} for x in nodes if x.get("live") and text(x, "node") not in down}
+    found = []
+    for lease in mappings(who, "leases"):
+        resource, node = text(lease, "resource"), text(mapping(lease, "holder"), "node")
+        if node in down:
+            takers = sorted(name for name, luns in left.items() if is_name(resource) or resource.split("/")[0] in luns)
+            use = text(mapping(lease, "facts"), "target") or text(mapping(lease, "facts"), "comm")
+            found.append(Fate(resource, node, use, takers, *_outcome(lease, status, fencing)))
+    return found
+
+
+def _outcome(lease: Told, status: Told, fencing: Fencing) -> tuple[str, str, str]:
+    node, boot_id = (text(mapping(lease, "holder"), key) for key in ("node", "boot_id"))
+    guarantee, store = text(lease, "guarantee"), text(mapping(status, "store"), "kind")
+    confirm = f"enforcer fence confirm {quote(node)} --boot-id {quote(boot_id)}"
+    if text(lease, "liveness") in ("fenced", "rebooted", "silent"):
+        return "free", "It can be taken over already.", ""
+    if store == "external":
+        return "unknown", "The external lease store decides when it is free.", ""
+    if store == "etcd" and guarantee in ("cut", "watchdog"):
+        within = mapping(status, "lost").get("worst_takeover_s")
+        return "by-time", f"It is free within {within} s, because its holder fences itself ({guarantee}).", ""
+    if guarantee == "reservation":
+        return "preempted", "A node that has the LUN in [lost] reservation shuts the holder out, and takes it.", ""
+    if node in fencing.nodes and fencing.on_demand:
+        return (
+            "fenced",
+            "A request for it switches the node off. If it was off already, check it, and then:",
+            confirm,
+        )
+    if text(mapping(status, "cluster"), "view") == "pacemaker":
+        return "fenced", "It is free when Pacemaker has switched the node off. Else, once it is certainly off:", confirm
+    if store == "kubernetes" and node not in fencing.nodes:
+        return (
+            "stranded",
+            "It is stranded until the node boots again, or you have seen that it is off and run:",
+            f"kubectl taint node {quote(node)} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute",
+        )
+    if node in fencing.nodes:
+        return (
+            "stranded",
+            "It is stranded until the node boots again, or you run:",
+            f"enforcer fence run {quote(node)}",
+        )
+    return "stranded", "It is stranded until the node boots again, or you have seen that it is off and run:", confirm

@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds out from the running system which services use a line, and which lines therefore must not wait."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol
+
+from enforcer.boot.fstab import essential
+from enforcer.boot.fstab.cycles import early_followers
+from enforcer.boot.fstab.note import Note
+from enforcer.boot.fstab.tables import EARLY_TARGET, Line
+from enforcer.umount.users.mount_users import starters
+from enforcer.umount.users.owners import Kind, Owner
+
+_PACEMAKER = "pacemaker.service"
+
+
+class Manager(Protocol):
+    """The part of ``linux.systemd.Systemd`` that is needed here."""
+
+    def get(self, unit: str, key: str, interface: str = "Unit") -> Any: ...
+
+
+class Services(NamedTuple):
+    """These fields of a note, as far as services decide them."""
+
+    needed: Mapping[str, str]
+    users: Mapping[str, Sequence[str]]
+    used_early: Mapping[str, str]
+
+
+def find(
+    root: Path, lines: Sequence[Line], owners: Mapping[str, Iterable[Owner]], manager: Manager, before: Note
+) -> Services:
+    """``owners``: the present users of each mounted line. ``before``: the last note. Raises OSError.
+
+    A service may use a filesystem only now and then, and a shutdown stops it before the daemon. So it stays a user as
+    long as it is installed. But a line stays needed only until its service is seen to run without it.
+    """
+    kubelet = essential.has_kubelet(root)
+
+    @functools.cache
+    def followers(unit: str) -> Sequence[str]:
+        """No boot has a mount without a file, or the order that Pacemaker gives its own services while they run."""
+        is_in_boot = not unit.endswith(".mount") or manager.get(unit, "FragmentPath")
+        later = (manager.get(unit, "Before") or ()) if is_in_boot else ()
+        if _PACEMAKER in later and any(
+            x.endswith("/50-pacemaker.conf") for x in manager.get(unit, "DropInPaths") or ()
+        ):
+            return [each for each in later if each != _PACEMAKER]
+        return [*later]
+
+    @functools.cache
+    def is_installed(unit: str) -> bool:
+        return manager.get(unit, "LoadState") == "loaded" and not manager.get(unit, "Transient")
+
+    @functools.cache
+    def may_wait(unit: str) -> bool:
+        return is_installed(unit) and not essential.is_essential(unit, followers, kubelet=kubelet)
+
+    @functools.cache
+    def precedes_store(unit: str) -> bool:
+        return any(essential.serves_store(x, kubelet=kubelet) for x in essential.with_followers(unit, followers))
+
+    @functools.cache
+    def precedes_network(unit: str) -> bool:
+        return any(map(EARLY_TARGET.fullmatch, essential.with_followers(unit, followers)))
+
+    @functools.cache
+    def precedes_pacemaker(unit: str) -> bool:
+        return before.pacemaker and _PACEMAKER in essential.with_followers(unit, followers)
+
+    needed, users, used_early = {}, {}, {}
+    for line in (line for line in lines if line.target.startswith("/")):
+        now = [*owners.get(line.target, ())]
+        seen = {*before.users.get(line.target, ()), *(unit for owner in now for unit in starters(owner))}
+        if waiting := sorted(filter(may_wait, seen)):
+            users[line.target] = waiting
+        using = [owner.name for owner in now if owner.kind is Kind.UNIT and owner.name.endswith(".service")]
+        old = before.needed.get(line.target) or before.used_early.get(line.target, "")
+        if old.endswith(".service") and is_installed(old):
+            is_judged = line.target in owners and manager.get(old, "ActiveState") == "active"
+            using += [old] * (not is_judged and manager.get(old, "Type", "Service") != "oneshot")
+        ordered = followers(line.unit)
+        if unit := next(filter(precedes_store, (*using, *ordered)), ""):
+            needed[line.target] = unit
+        elif unit := next(itertools.chain(filter(precedes_network, using), filter(precedes_pacemaker, ordered)), ""):
+            used_early[line.target] = unit
+    for line in (line for line in lines if line.disk):  # one by one, because a line that stays early moves no others
+        needed |= {each.target: unit for each, unit in early_followers([line], lines, followers).items()}
+    return Services(needed, users, {target: unit for target, unit in used_early.items() if target not in needed})

@@ -1,0 +1,185 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What the settings name, as objects: the lease store, the board beside it, the word of the cluster manager.
+
+Nothing here waits for anybody: a store that is out of reach denies later, and does not keep the daemon from starting.
+Only what the settings name is loaded, and all of that before the daemon is ready: the disk it lies on may hang later.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, cast
+
+from enforcer.cluster.view import ClusterView, NoCluster
+from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.volume_groups import active_groups, group_of
+from enforcer.daemon.leases.promises import Promises
+from enforcer.daemon.requests.stages.consent import locate
+from enforcer.model.disks.pools import is_pool
+from enforcer.model.disks.resource import Device, DevNum, ResourceId
+from enforcer.model.lease import SELF_FENCING, Guarantee, Holder
+from enforcer.model.lease_names import is_name
+from enforcer.node.former_names import former_names
+from enforcer.node.identity import node_name, read_session
+from enforcer.node.keeper_state import running_ttl_s
+from enforcer.settings import Settings, StoreKind, ViewKind, membership
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.stores.board import Board, HasBoard, NoBoard
+from enforcer.stores.interface import LeaseStore
+from enforcer.stores.mount_board import HasMountBoard, MountBoard
+
+if TYPE_CHECKING:
+    from enforcer.cluster.pacemaker.pacemaker_configuration import Managed
+    from enforcer.stores.etcd.connection.access import EtcdAccess
+    from enforcer.stores.kubernetes.connection.api import Api
+
+log = logging.getLogger(__name__)
+OfName = Callable[[ResourceId], Guarantee]
+
+
+def make_access(settings: Settings) -> EtcdAccess | Api | None:
+    """The way to etcd or Kubernetes, which a reload may change; None for every other store."""
+    if membership.obstacle(settings):
+        return None
+    if settings.store.kind is StoreKind.KUBERNETES:
+        from enforcer.stores.kubernetes.connection.api import Api
+
+        return Api(settings.store)
+    if settings.store.kind is not StoreKind.ETCD:
+        return None
+    from enforcer.stores.etcd.connection.access import EtcdAccess
+
+    return EtcdAccess(settings.store, node_name(settings.node.name))
+
+
+class Guarantees:
+    """What a new lease may promise. A store that wants to know is made before the promises are."""
+
+    def __init__(self, sources: Callable[[], tuple[Promises, OfName]] | None = None) -> None:
+        """``sources()`` is called at each grant. It returns the promises, and what the lease of a name may promise."""
+        self._sources = sources
+
+    def of(self, resources: frozenset[ResourceId]) -> Guarantee:
+        """Tell what a lease of these may promise. Without sources it promises nothing."""
+        if self._sources is None:
+            return Guarantee.NONE
+        promises, of_name = self._sources()
+        resources = frozenset(r for r in resources if not is_pool(r.lun))  # a pool promises what its members do
+        for resource in resources:
+            if is_name(resource.lun):  # names are leased one by one
+                return of_name(resource) if len(resources) == 1 else Guarantee.NONE
+        return promises.guarantee(resources)
+
+    def arm(self, resources: Collection[ResourceId], promised: Guarantee) -> Guarantee:
+        """See Promises.arm."""
+        return self._sources()[0].arm(resources, promised) if self._sources and promised in SELF_FENCING else promised
+
+
+def make_store(settings: Settings, me: Holder, access: EtcdAccess | Api | None, guarantees: Guarantees) -> LeaseStore:
+    """The store; not open yet. ``guarantees`` are for etcd and sanlock."""
+    store, state_dir = settings.store, Path(settings.paths.state_dir)
+    run_dir = Path(settings.paths.run_dir)
+    if settings.change and settings.change.obstacle:
+        from enforcer.stores.no_store import NoStore
+
+        return NoStore(store.kind.value, str(settings.change), settings.change.remedy)
+    if store.kind is StoreKind.KUBERNETES:
+        from enforcer.stores.kubernetes.store import KubernetesStore
+
+        return KubernetesStore(cast("Api", access), me, store.deadlines(), run_dir, lambda: read_session(run_dir)[0])
+    if access is not None:
+        from enforcer.stores.etcd.same_cluster import SameCluster
+        from enforcer.stores.etcd.store import EtcdStore
+
+        return EtcdStore(
+            SameCluster(cast("EtcdAccess", access), state_dir, store.cluster, me.node, grants=True),
+            store.cluster,
+            me,
+            session=lambda: read_session(run_dir)[0],
+            ttl_s=max(store.ttl_s, running_ttl_s(run_dir)),  # a rebuild must outwait a session from before a change
+            guarantee=guarantees.of,
+            preempts=False,
+            arm=guarantees.arm,
+        )
+    if store.kind is StoreKind.EXTERNAL:
+        from enforcer.stores.external.store import ExternalStore
+
+        names = former_names(run_dir)
+        return ExternalStore(
+            me,
+            store.cluster,
+            state_dir,
+            command=store.command,
+            path=store.socket,
+            schema=store.schema,
+            former_names=names,
+        )
+    if store.kind is StoreKind.SANLOCK:
+        from enforcer.stores.sanlock.client import Space
+        from enforcer.stores.sanlock.store import SanlockStore
+
+        space = Space(store.cluster, store.device, store.host_id, int(store.io_timeout_s))
+        return SanlockStore(me, space, state_dir, guarantee=guarantees.of, former_names=former_names(run_dir))
+    from enforcer.stores.sqlite import SqliteStore
+
+    return SqliteStore(me, Path(store.path or state_dir / "leases.sqlite"))
+
+
+def make_board(store: LeaseStore) -> Board:
+    """Where uses on two nodes are told."""
+    return store.board() if isinstance(store, HasBoard) else NoBoard()
+
+
+def make_mount_board(store: LeaseStore) -> MountBoard | None:
+    """Where nodes tell what they have mounted; None if the store has no place for it."""
+    return store.mount_board() if isinstance(store, HasMountBoard) else None
+
+
+def make_view(
+    settings: Settings,
+    resolve: Callable[[DevNum], Device],
+    notice: Callable[[str, str, Mapping[str, object]], None],
+    disks: DiskAccess | None = None,
+    configured: Callable[[Sequence[Managed]], None] = lambda _: None,
+    named: Callable[[str, str], None] = lambda *_: None,
+) -> ClusterView:
+    """The cluster manager. ``resolve``: what a device is now; ``notice`` tells of its quorum.
+
+    ``configured`` is told of its resources, and ``named`` of its names for node and cluster, whenever they were read.
+    """
+    if settings.cluster.view is ViewKind.NONE:
+        return NoCluster()
+    from enforcer.cluster.pacemaker.pacemaker import PacemakerView
+
+    def changed(quorate: bool) -> None:
+        sentence = f"the cluster has {'a' if quorate else 'no'} quorum"
+        log.warning("%s", sentence)
+        notice("quorum", sentence, {"quorate": quorate})
+
+    disks = disks or DiskAccess()
+    return PacemakerView(
+        partial(locate, resolve=resolve),
+        lease_store=settings.store.kind is not StoreKind.SQLITE,
+        changed=changed,
+        group_of=partial(group_of, disks),
+        active_groups=partial(active_groups, disks.root),
+        power_agents=settings.cluster.power_agents,
+        configured=configured,
+        named=named,
+    )
+
+
+def is_multi_attached(devices: Devices, policy: CurrentPolicy, lun: str) -> bool:
+    """For the one-node store: does the hardware or a rule say that other nodes see this LUN? A name is everybody's."""
+    if is_name(lun):
+        return True
+    for kind in devices.catalogue.kinds(lun):
+        rule = policy.now.rule(kind.rule) if kind.rule else None
+        stated = rule.multi_attached if rule is not None else None
+        if stated or (stated is None and kind.attached_by != "local"):
+            return True
+    return False

@@ -1,0 +1,85 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""This node's session, as its keeper keeps it and as the kernel knows it, and what becomes of the node without it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+from enforcer.daemon.reporting import report
+from enforcer.kernel.tables import Tables
+from enforcer.model.deadlines import ROUND_S
+from enforcer.node.files import read_deadline
+from enforcer.node.identity import read_session
+from enforcer.node.keeper_state import running_ttl_s
+from enforcer.node.session import SLACK_S, SessionFacts
+from enforcer.node.single_instance import is_locked
+from enforcer.settings import Settings, StoreKind
+from enforcer.util.clock import boot_ns
+
+
+class OwnSession:
+    """Reads small files of the run directory and one table. Of a store without sessions there is nothing to tell."""
+
+    def __init__(self, settings: Settings, tables: Tables) -> None:
+        self._settings, self._tables = settings, tables
+        self._run_dir = Path(settings.paths.run_dir)
+
+    def facts(self) -> SessionFacts | None:
+        """The session in the store; None if there is none now."""
+        return read_session(self._run_dir)[0] if self._settings.store.renews else None
+
+    def deadline_ns(self) -> int | None:
+        """Boot clock until which the kernel trusts this node's leases; None for a store without sessions."""
+        if not self._settings.store.renews:
+            return None
+        element = self._tables.deadline.get(0)
+        return int(element.deadline_ns) if element is not None else 0
+
+    def left_s(self) -> float | None:
+        """Seconds until that deadline."""
+        deadline = self.deadline_ns()
+        return None if deadline is None else (deadline - boot_ns()) / 1e9
+
+    def granted_ttl_s(self) -> float | None:
+        """The ttl of the session, which may be older than the settings. None if there is no session with a ttl."""
+        if self._settings.store.kind not in (StoreKind.ETCD, StoreKind.KUBERNETES):
+            return None
+        facts = self.facts()
+        return float(facts.ttl_s if facts is not None else running_ttl_s(self._run_dir)) or None
+
+    def worst_takeover_s(self) -> float | None:
+        """Seconds until another node has the leases of this one, if it falls silent; None if time frees none."""
+        if self._settings.store.kind is not StoreKind.ETCD:
+            return None
+        wanted = self._settings.deadlines()
+        return replace(wanted, ttl_s=self.granted_ttl_s() or wanted.ttl_s).worst_takeover_s(SLACK_S, ROUND_S)
+
+    def silences_itself(self) -> bool:
+        """True if [lost] gives this machine a cut or a watchdog. The keeper may not have started yet."""
+        tiers = self._settings.lost.tiers(Path("/proc/cpuinfo").read_text(errors="replace"))
+        return bool(tiers.cut_s or tiers.watchdog_s)
+
+    def keeper_runs(self) -> bool:
+        """True while its process is there. Its files and the kernel's deadline outlive it."""
+        return is_locked(self._run_dir / "keeper.lock")
+
+    def status(self) -> dict[str, object]:
+        """For the verb ``status``."""
+        deadline = self.deadline_ns()
+        told = read_deadline(self._run_dir)  # the keeper writes it when the deadline moves
+        by_disk = self._settings.store.kind is StoreKind.SANLOCK  # which renews by itself: the keeper only watches
+        session, trouble = read_session(self._run_dir) if deadline is not None and not by_disk else (None, "")
+        runs = self.keeper_runs()
+        if not runs:
+            trouble = "enforcer-keeper is not running"
+        return {
+            **({} if runs else {"keeper_down": True}),
+            "keeper": {
+                "alive": runs and (deadline is None or session is not None or (by_disk and boot_ns() < deadline)),
+                "deadline_in_s": round((deadline - boot_ns()) / 1e9, 1) if deadline else None,
+                "renewed_s_ago": round((boot_ns() - told.renewed_ns) / 1e9, 1) if told and deadline else None,
+                "detail": trouble,
+            },
+            "lost": report.lost(self._run_dir, self.worst_takeover_s()),
+        }

@@ -1,0 +1,279 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Judges devices by the policy, and writes their entries in the guard table.
+
+A device is judged after each look at it, and again whenever the policy changes, or what is known of other nodes.
+Judging reads no file, except for a dead map. Many devices are judged in portions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable, Mapping
+from dataclasses import replace
+
+from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.base.portions import in_portions
+from enforcer.daemon.devices.catalogue import Catalogue
+from enforcer.daemon.devices.device_uses import DeviceUses
+from enforcer.daemon.devices.guard.guard_table import GuardTable
+from enforcer.daemon.devices.known import Known, widened
+from enforcer.daemon.devices.peers.other_names import OtherNames
+from enforcer.daemon.devices.peers.other_nodes import OtherNodes
+from enforcer.kernel.abi import GuardFlag
+from enforcer.model.disks.disk_content import is_content_name
+from enforcer.model.disks.resource import UNKNOWN_TRANSPORT, Device, DevNum, ResourceId
+from enforcer.model.disks.volumes import lies_on_volumes
+from enforcer.policy.checks.loops import against_loops
+from enforcer.policy.engine import guards
+from enforcer.policy.rules import Implicit, RuleMode
+from enforcer.storage.identity.names import is_node_only
+from enforcer.storage.usage.scan import Usage
+
+_LOOPS = {
+    RuleMode.OFF: GuardFlag(0),
+    RuleMode.AUDIT: GuardFlag.LOOP,
+    RuleMode.ENFORCE: GuardFlag.LOOP | GuardFlag.LOOP_REFUSE,
+}
+
+
+def _still_attached(now: Device, before: Device) -> frozenset[str]:
+    """The transports of a device in use. Those of disks that have gone are known from before."""
+    if not before.all_transports:
+        return now.all_transports
+    return before.all_transports | (now.all_transports - {UNKNOWN_TRANSPORT})
+
+
+def _has_name(resource: ResourceId) -> bool:
+    return not is_node_only(resource.lun)
+
+
+class Classifier:
+    """Decides whether a device is guarded, and keeps the catalogue and the guard table equal to that."""
+
+    def __init__(
+        self,
+        catalogue: Catalogue,
+        table: GuardTable,
+        policy: CurrentPolicy,
+        other_nodes: OtherNodes,
+        uses: DeviceUses,
+        dead: Container[DevNum] = (),
+    ) -> None:
+        """``dead``: the maps whose leases have gone with their disks."""
+        self._dead = dead
+        self._catalogue = catalogue
+        self._table = table
+        self._policy = policy
+        self._other_nodes = other_nodes
+        self._uses = uses
+        self._gone: set[DevNum] = set()  # not in sysfs any more, but still open
+        self._loading: set[DevNum] = set()  # maps that are given another table
+        self.withheld: dict[DevNum, list[Callable[[], bool]]] = {}  # see Scanner.withhold
+        self._coming: dict[DevNum, dict[int, Device]] = {}  # maps, by request, as a permitted table will make them
+        self._is_paused = False
+        uses.older.listeners.append(self._follow_use)
+
+    def pause_writing(self) -> None:
+        """Leave the entries as they are, while the verdicts still lack facts."""
+        self._is_paused = True
+
+    async def resume_writing(self) -> None:
+        """Write the entry of each device, if that was paused."""
+        if self._is_paused:
+            self._is_paused = False
+            async for dev in in_portions(self._catalogue.known):
+                if known := self._catalogue.known.get(dev):
+                    self.write(known)
+
+    @property
+    def gone(self) -> frozenset[DevNum]:
+        """The devices that have left sysfs, and are still open."""
+        return frozenset(self._gone)
+
+    def classify(self, dev: DevNum, found: Device) -> Known:
+        """Judge a device that was just looked at, and write its entry."""
+        self._gone.discard(dev)
+        self._loading.discard(dev)
+        return self._judge(dev, found)
+
+    async def judge_again(self, devices: Iterable[DevNum] | None = None) -> None:
+        """The policy has changed, or what is known of other nodes. ``devices``: None for all."""
+        async for dev in in_portions(self._catalogue.known if devices is None else devices):
+            self.judge_anew(dev)
+
+    def keep_uncompared_closed(self) -> bool:
+        """Let the disks without an identity wait that a new policy would open. Their rules kept them from comparison.
+
+        Call it before any device is judged by that policy. Returns False if no disk waits.
+        """
+        for known in self._catalogue.known.values():
+            was_closed = known.guarding.enforced_by and any(is_node_only(r.lun) for r in known.device.resources)
+            if was_closed and not guards(self._policy.now, known.device, known.facts).guarded:
+                self._other_nodes.compare_anew(known.device)
+        return bool(self._other_nodes.unnoticed)
+
+    def judge_anew(self, dev: DevNum) -> None:
+        """Judge one device again as it was last found, or forget it if it is gone and closed."""
+        known = self._catalogue.known.get(dev)
+        if dev in self._gone and not self._uses.in_use(dev):
+            self.forget(dev)  # its last use has ended
+        elif known is not None:
+            self._judge(dev, known.found or known.own)
+
+    def forget_former_disks(self, dev: DevNum) -> None:
+        """Judge a device by its last look alone. Its use has not reached the disks of a table that was never live."""
+        known = self._catalogue.known.get(dev)
+        if known is not None and known.found is not None and not known.found.problem and dev not in self._gone:
+            self._judge(dev, known.found, afresh=True)
+
+    def _judge(self, dev: DevNum, found: Device, *, afresh: bool = False) -> Known:
+        before = None if afresh else self._catalogue.known.get(dev)
+        known = self.as_dead(found) if dev in self._dead else self._as_alive(dev, found, before)
+        self._catalogue.remember(known)
+        self.write(known)
+        return known
+
+    def as_dead(self, found: Device) -> Known:
+        """Judge a map as one that lies on no LUN, and that nothing new may use. Nothing is written."""
+        device = Device(
+            found.dev,
+            found.name,
+            (),
+            found.aliases,
+            found.below,
+            found.size_bytes,
+            problem="its disks were deleted, and their leases have been released",
+        )
+        device = self._uses.with_note(device)
+        facts = self._other_nodes.facts(device, device.problem)
+        return Known(device, guards(self._policy.now, device, facts), facts, found=found, dead=True)
+
+    def _as_alive(self, dev: DevNum, found: Device, before: Known | None) -> Known:
+        device = self._uses.with_note(found)
+        moved = lies_on_volumes(found) and not found.problem  # perhaps: pvmove takes a volume in use to another disk
+        if before is not None and self._uses.in_use(dev) and not moved:
+            # what is used of it now was taken before it lost its paths
+            resources = tuple(sorted({*device.resources, *before.own.resources}))
+            if any(is_content_name(r.lun) for r in before.own.resources) and not any(map(_has_name, device.resources)):
+                resources = before.own.resources  # it has turned out to be a copy, and its lease still covers the use
+            extents = tuple(sorted(dict((*before.device.extents, *device.extents)).items()))
+            aliases = device.aliases or before.device.aliases
+            unknown = device.lun_unknown and before.device.lun_unknown
+            device = replace(device, resources=resources, aliases=aliases, extents=extents, lun_unknown=unknown)
+            device = replace(device, transports=_still_attached(device, before.device))
+        device = widened(device, self._coming.get(dev, {}).values())
+        also = self._other_nodes.names.also_taken(device, self._table.grips)
+        device = replace(device, resources=tuple(sorted({*device.resources, *also}))) if also else device
+        facts = self._other_nodes.facts(device, device.problem)
+        policy = self._policy.now
+        loops = _LOOPS[against_loops(policy, device)]
+        return Known(device, guards(policy, device, facts), facts, also, loops, found)
+
+    def write(self, known: Known) -> None:
+        """Write the entry of a device, unless it is gone or gets another table."""
+        dev = known.device.dev
+        if self._is_paused:
+            return
+        if dev in self._gone or dev in self._loading:  # it is unknown what the number will stand for
+            return
+        if dev in self.withheld and not known.guarding.guarded:
+            self._table.delete(dev)
+        else:
+            self._table.write(known)
+
+    async def set_seen_by(self, seen: Mapping[str, frozenset[str]], others: OtherNames | None = None) -> bool:
+        """Learn what the other nodes publish, and guard a LUN that turns out to be multi-attached.
+
+        Returns True if what they see has changed, or what a device lies on.
+
+        ``others``: what they call the disks; None if that is as before. Both are heard at once, because a node that is
+        upgraded goes from the one to the other.
+        """
+        nodes = self._other_nodes
+        before = None if nodes.seen_unknown() else nodes.seen()
+        others = others or nodes.names
+        if (seen, others) == (before, nodes.names):
+            return False
+        renamed = others != nodes.names
+        resources = {dev: known.device.resources for dev, known in self._catalogue.known.items()}
+        nodes.learn(seen, others)
+        if renamed or before is None:
+            await self.judge_again()
+        else:
+            luns = {lun for lun in seen.keys() | before.keys() if seen.get(lun) != before.get(lun)}
+            await self.judge_again(dict.fromkeys(dev for lun in luns for dev in self._catalogue.numbers_on(lun)))
+        return seen != before or any(
+            dev in resources and known.device.resources != resources[dev]
+            for dev, known in self._catalogue.known.items()
+        )
+
+    def note_use(self, dev: DevNum, used: Usage) -> None:
+        """Remember a use that began before enforcement did, or that it ended if ``used`` is empty."""
+        self._uses.note(dev, used)
+        self._follow_use(dev)
+
+    def _follow_use(self, dev: DevNum) -> None:
+        known = self._catalogue.known.get(dev)
+        if known is not None and not self._uses.is_current(known.device):
+            self.judge_anew(dev)
+
+    def expect(self, request: int, coming: Device) -> None:
+        """A map may get a table that makes it so. Until :meth:`arrived`, it needs the leases for both."""
+        self._coming.setdefault(coming.dev, {})[request] = coming
+        self.judge_anew(coming.dev)
+
+    def stays_unguarded(self, coming: Device) -> bool:
+        """True if a map is not guarded, and would not be with a table that makes it so."""
+        known = self._catalogue.known.get(coming.dev)
+        if known is None or known.guarding.guarded:
+            return False
+        device = widened(known.device, [coming])
+        return not guards(self._policy.now, device, self._other_nodes.facts(device, device.problem)).guarded
+
+    def can_wait(self, coming: Device) -> bool:
+        """True if a new device is guarded without an entry as it would be with one: nothing passes without asking."""
+        policy = self._policy.now
+        if policy.defaults.unknown is Implicit.PERMIT or self._table.covering(coming):
+            return False
+        guarding = guards(policy, coming, self._other_nodes.facts(coming, coming.problem))
+        return guarding.guarded and not guarding.audit and against_loops(policy, coming) is RuleMode.OFF
+
+    def arrived(self, request: int, dev: DevNum) -> None:
+        """The map was looked at after the kernel had taken that table, or after its caller had ended."""
+        if self._coming.get(dev, {}).pop(request, None) is not None:
+            self.judge_anew(dev)
+
+    def begin_loading(self, dev: DevNum) -> None:
+        """Delete the entry of a map that gets another table. It has none until it is classified again."""
+        self._loading.add(dev)
+        self._table.delete(dev)
+
+    def is_loading(self, dev: DevNum) -> bool:
+        """True from :meth:`begin_loading` until the map is classified again."""
+        return dev in self._loading
+
+    def forget(self, dev: DevNum) -> None:
+        """Forget a device that is gone from sysfs. As long as something still has it open, its uses go on to count."""
+        self._uses.note(dev, Usage())
+        if self._uses.in_use(dev):
+            self._gone.add(dev)
+            self._table.delete(dev)
+            self._follow_use(dev)
+        else:
+            self.drop(dev)
+
+    def drop(self, dev: DevNum) -> None:
+        """Forget a device that is gone from sysfs, whatever still has it open."""
+        self._uses.note(dev, Usage())
+        if (known := self._catalogue.known.get(dev)) and not known.device.below:
+            self._other_nodes.compare_anew(known.device)  # the next disk may get its kernel name
+        self._catalogue.drop(dev)
+        self._coming.pop(dev, None)
+        self.withheld.pop(dev, None)
+        self._gone.discard(dev)
+        self._loading.discard(dev)
+        self._table.delete(dev)
+
+    def forget_closed(self) -> None:
+        """Forget the devices that are gone, and whose last use has ended."""
+        for dev in [dev for dev in self._gone if not self._uses.in_use(dev)]:
+            self.forget(dev)

@@ -1,0 +1,29 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Tells when a part may forget a LUN. The volumes of a cloud come and go for ever."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+
+from enforcer.daemon.devices.devices import Devices
+
+GONE_S = 600.0  # a LUN that moves, or that has lost its paths, is back by then
+
+
+class GoneLuns:
+    """Each part has its own."""
+
+    def __init__(self, devices: Devices) -> None:
+        self._devices = devices
+        self._absent = set[str]()  # at the last look
+        self._due_s = 0.0
+
+    def among(self, luns: Iterable[str]) -> set[str]:
+        """Select the LUNs that no node had at two looks in a row. Between looks it is free, and selects none."""
+        if time.monotonic() < self._due_s:
+            return set()
+        self._due_s = time.monotonic() + GONE_S
+        absent = {lun for lun in luns if not self._devices.on_lun(lun) and lun not in self._devices.seen()}
+        gone, self._absent = absent & self._absent, absent - self._absent
+        return gone

@@ -1,0 +1,104 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Compares what the store says with what this node knows, of its own leases and of the others'."""
+
+from __future__ import annotations
+
+import logging
+
+from enforcer.daemon.base.portions import PORTION, in_portions
+from enforcer.daemon.checks.caches import Freshness
+from enforcer.daemon.checks.marks import Vetoes
+from enforcer.daemon.leases.grant.adoption import is_disk
+from enforcer.daemon.leases.grant.others_leases import OnLun
+from enforcer.daemon.leases.holdings import granted_ns
+from enforcer.daemon.leases.lease_client import LeaseClient
+from enforcer.daemon.leases.ledger import Ledger
+from enforcer.model import lifecycle
+from enforcer.model.deadlines import ROUND_S, SECOND_NS
+from enforcer.model.disks.resource import Mode, ResourceId
+from enforcer.model.disks.volumes import AWAITED, is_volume
+from enforcer.model.lease import TAKEN_OVER, Guarantee, HeldLease
+from enforcer.stores.interface import Telling
+
+log = logging.getLogger(__name__)
+_FEW = 2  # of the volumes in flux, so many are compared at once
+_SETTLED_NS = ROUND_S * SECOND_NS
+
+
+class StoreComparison:
+    """All methods run on the daemon's loop, and raise StoreUnavailable."""
+
+    def __init__(self, client: LeaseClient, ledger: Ledger, vetoes: Vetoes, freshness: Freshness) -> None:
+        self._client = client
+        self._store = client.store
+        self._ledger = ledger
+        self._held = ledger.held
+        self._others = ledger.others
+        self._turns = ledger.turns
+        self._vetoes = vetoes
+        self._freshness = freshness
+        self._put_off = set[ResourceId]()  # by the last round
+
+    async def refresh(self, now: Telling) -> tuple[HeldLease, ...]:
+        """Learn from one look at the store, and return its leases."""
+        everything = await now.leases()
+        wishes = self._client.wishes_of_others(everything)
+        self._ledger.wished = frozenset(ResourceId.parse(w.facts[AWAITED]) for w in wishes if AWAITED in w.facts)
+        stored, theirs = dict[ResourceId, tuple[int, Guarantee]](), list[HeldLease]()
+        async for known in in_portions(everything):
+            if not is_disk(known.lease.resource):
+                continue
+            if self._client.is_mine(known):
+                stored[known.lease.resource] = known.lease.token, known.lease.guarantee
+                if known.liveness in TAKEN_OVER and known.lease.mode is Mode.EX:
+                    self._held.forfeit([known.lease.resource])
+            else:
+                theirs.append(known)
+        differing = stored.keys() - self._held.keys() | {
+            r for r, held in self._held.items() if stored.get(r) != (held.lease.token, held.lease.guarantee)
+        }
+        # A burst of grants or releases overtakes the read. Most of these differences are gone by the next round.
+        self._put_off = set(sorted(filter(self._is_in_flux, differing - self._put_off))[_FEW:])
+        for resource in differing - self._put_off:
+            await self._reconcile(resource)
+        turns = self._ledger.last_grants = await now.last_grants()
+        async for lun, before in self._others.replace(theirs, self._held):
+            there = self._others.on(lun)
+            self._vetoes.heard(lun, before, there)
+            if _grants(before) - _grants(there):
+                self._freshness.outdated({lun})
+            if len(self._others.changed) >= PORTION:
+                self._ledger.publish()
+        self._vetoes.forget_gone()
+        self._freshness.outdated(self._freshness.had_by_others(turns, self._client.me.node))
+        self._ledger.publish()
+        return everything
+
+    def _is_in_flux(self, resource: ResourceId) -> bool:
+        """Tell whether it is a volume whose lease may have come or gone since the read."""
+        held = self._held.get(resource)
+        is_settled = held is not None and held.life.live and self._turns.now_ns() - granted_ns(held) > _SETTLED_NS
+        return is_volume(resource) and not is_settled
+
+    async def _reconcile(self, resource: ResourceId) -> None:
+        """The store and we disagree about one resource of ours; the store is right, and the stricter side wins."""
+        async with self._turns.of(frozenset({resource}), "a comparison with the lease store"):
+            found = [
+                k.lease
+                for k in await self._store.leases(resource.lun)
+                if self._client.is_mine(k) and k.lease.resource == resource
+            ]
+            held, lease = self._held.get(resource), found[0] if found else None
+            if lease is not None and held is None:
+                log.info("%s: a late grant is picked up, to be released", resource)
+            elif lease is None and held is not None and held.life.live:
+                log.critical("%s: the store does not know our lease (token %d)", resource, held.lease.token)
+            if lease is None:
+                self._vetoes.cleans.drop(resource)  # another node may have had the disk since
+            self._held.happened(resource, lifecycle.Stored(lease.token if lease else None), lease)
+            self._ledger.publish()
+
+
+def _grants(held: OnLun) -> set[tuple[ResourceId, int]]:
+    """Name each lease. The volumes of a joint grant have one token, and end one by one."""
+    return {(resource, each.lease.token) for resource, each in held.items()}

@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds the disks and commands whose leases promise self-fencing, and their uses. It needs no daemon."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from enforcer.daemon.offline.lun_keys import LunKeys
+from enforcer.model.disks.pools import is_pool
+from enforcer.model.disks.resource import Device, ResourceId
+from enforcer.model.disks.volumes import WISHES
+from enforcer.node.files import read_promises, read_resets
+from enforcer.node.named import read_named
+from enforcer.settings import Settings
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.identity.all_devices import all_devices
+from enforcer.storage.usage.process_scans import SharedLook
+
+
+class Promised(NamedTuple):
+    disks: Sequence[str]
+    uses: Sequence[str]  # clauses; a doubt is a use
+
+
+def look(chosen: Settings, disks: DiskAccess) -> Promised:
+    """Raises OSError, ValueError."""
+    run_dir = Path(chosen.paths.run_dir)
+    names = {*read_resets(run_dir), *(name for promise in read_promises(run_dir) for name in promise.resources)}
+    promised = sorted(x for x in map(ResourceId.parse, names) if not is_pool(x.lun) and x.lun != WISHES)
+    within: dict[ResourceId, list[Device]] = {}
+    for device in all_devices(disks.root, chosen) if promised else ():
+        for whole in {whole for resource in device.resources for whole in resource.wholes()}:
+            within.setdefault(whole, []).append(device)
+    commands = (x for x in read_named(run_dir) if x.promised and Path(x.group).exists())
+    uses = [f"a command runs under the lease {each.name}" for each in commands]
+    processes = SharedLook(disks.uses)
+    for resource in promised:
+        if devices := within.get(resource) or within.get(ResourceId(resource.lun)):
+            uses.append(LunKeys(resource.lun, devices, disks, Path(chosen.paths.bpffs)).use(processes))
+        else:
+            uses.append(f"{resource} is not found, and may be in use")
+    return Promised([*map(str, promised)], [*dict.fromkeys(filter(None, uses))])

@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The readings that the requests and the watch share. Each waits in a thread, for a limited time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+
+from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.model.disks.pools import Pool, PoolKind
+from enforcer.model.disks.resource import Device, DevNum, ResourceId
+from enforcer.model.disks.side_by_side import all_answers
+from enforcer.model.request_clock import own_limits
+from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.pools import btrfs, md
+from enforcer.storage.pools.labels import Label, is_luks, read_generation, read_label
+from enforcer.storage.pools.zfs import Config
+from enforcer.storage.sysfs import Unreadable
+
+_LABEL = Patience(4.0, at_once=2, step="the pool label of {}")
+_ZFS = Patience(4.0, at_once=2, step="ZFS")
+
+
+class PoolReadings:
+    """Methods that read raise OSError, which TimeoutError is too. Those that ask ZFS also raise ValueError."""
+
+    def __init__(self, disks: DiskAccess, devices: KnownDevices, policy: CurrentPolicy) -> None:
+        self._disks = disks
+        self._imported = disks.zfs
+        self._devices = devices
+        self._policy = policy
+
+    async def label(self, dev: DevNum, kind: PoolKind) -> Label:
+        return await self._disks.ask(_LABEL, dev, partial(read_label, self._disks, dev, kind))
+
+    async def is_older(self, dev: DevNum, member: DevNum, pool: Pool) -> bool:
+        """Tell whether the labels prove that a disk has missed updates which a member has got. Raises nothing."""
+        try:  # the member first: if another node runs the pool, both go on counting
+            new = await self._disks.ask(_LABEL, member, partial(read_generation, self._disks, member, pool))
+            old = await self._disks.ask(_LABEL, dev, partial(read_generation, self._disks, dev, pool))
+        except OSError:
+            return False
+        return old is not None and new is not None and old.is_older_than(new)
+
+    async def belongs(self, resource: ResourceId, pool: Pool) -> bool | None:
+        """Tell whether a device in a resource has the pool's label. None if this node cannot tell. Raises nothing."""
+        inside = self._inside(resource)
+        paths = {dev for device in inside if device.carrier for dev in device.below}  # their map answers for them
+        answers = await all_answers(self._has_label(each.dev, pool) for each in inside if each.dev not in paths)
+        return any(answers) or (None if None in answers or not answers else False)
+
+    async def has_left(self, resource: ResourceId, pool: Pool) -> bool:
+        """Tell whether a member has lost its label for certain: a closed LUKS only hides it. Raises nothing."""
+        if await self.belongs(resource, pool) is not False:
+            return False
+        tops = [device.dev for device in self._inside(resource) if not self._devices.above(device.dev)]
+        try:
+            return not any([await self._disks.ask(_LABEL, dev, partial(is_luks, self._disks, dev)) for dev in tops])
+        except OSError:
+            return False
+
+    def _inside(self, resource: ResourceId) -> list[Device]:
+        meeting = (self._devices.known[dev].device for dev in self._devices.meeting(resource))
+        return [device for device in meeting if any(resource in r.wholes() for r in device.resources)]
+
+    async def _has_label(self, dev: DevNum, pool: Pool) -> bool | None:
+        try:
+            with own_limits():  # a dead disk of another pool must not use up the caller's time
+                return self.is_on(dev) and pool in (await self.label(dev, pool.kind)).pools
+        except OSError:
+            return None
+
+    async def imported(self) -> dict[bytes, Config]:
+        """The ZFS pools of this node, by name, without their auxiliary disks."""
+        return await self._disks.ask(_ZFS, "all", self._imported.all)
+
+    async def whole(self, name: bytes) -> Config:
+        """One pool with its auxiliary disks."""
+        return await self._disks.ask(_ZFS, name, partial(self._imported.whole, name))
+
+    def is_mounted(self, pool: Pool) -> bool:
+        """Tell whether a pool is a btrfs or an md array that the kernel lists now. Raises nothing."""
+        try:
+            if pool.kind is PoolKind.MD:
+                return md.is_listed(self._disks.root, pool)
+            return pool.kind is PoolKind.BTRFS and btrfs.is_mounted(self._disks.root, pool)
+        except Unreadable:
+            return False
+
+    def is_guarded(self, dev: DevNum) -> bool:
+        known = self._devices.known.get(dev)
+        return known is not None and known.guarding.guarded
+
+    def is_on(self, dev: DevNum) -> bool:
+        """False if the rule that guards a device switches the leases of pools off."""
+        known = self._devices.known.get(dev)
+        rule = self._policy.now.rule(known.guarding.rule) if known is not None and known.guarding.rule else None
+        return rule is None or rule.pool_lease
+
+    def is_on_for_set(self, devices: Iterable[DevNum]) -> bool:
+        """False if some of these are guarded, and the rules of all those switch the leases of pools off."""
+        guarded = list(filter(self.is_guarded, devices))
+        return not guarded or any(map(self.is_on, guarded))
+
+    def needed(self, dev: DevNum, pools: Iterable[Pool]) -> frozenset[Pool]:
+        """These pools, or none if the device's rule switches their leases off."""
+        return frozenset(pools) if self.is_on(dev) else frozenset()

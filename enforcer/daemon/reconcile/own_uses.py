@@ -1,0 +1,185 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds the disks that this node can write to without a lease, for the other nodes to refuse them.
+
+Each use that is named wrongly refuses a failover if this node dies then. So the list is narrow: it has only the top of
+each stack, and neither a reader, an idle map, a use that was cut or stopped, nor an open that lasts only a moment.
+The leases of the store sqlite keep no other node out, so there each use counts as one without a lease.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Collection, Iterable
+from pathlib import Path
+
+from enforcer.daemon.base.portions import in_portions
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.leases.leases import Leases
+from enforcer.model.disks.disk_facts import UnleasedUse, uses_in
+from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId, Resources
+from enforcer.node.files import read_beat
+from enforcer.storage import mounts
+from enforcer.storage.identity.names import is_node_only
+from enforcer.storage.identity.system import SWAP
+from enforcer.storage.lvm.tables import is_internal
+from enforcer.storage.read_only import is_read_only
+from enforcer.stores.interface import Telling
+
+
+class OwnUses:
+    """All methods run on the daemon's loop."""
+
+    def __init__(
+        self,
+        devices: Devices,
+        leases: Leases,
+        *,
+        uncovered: Callable[[], Collection[DevNum] | None],
+        deposed: Callable[[str], bool],
+        is_shut_down: Callable[[DevNum], bool],
+        root: Path,
+        run_dir: Path,
+        store_device: str,
+        most_bytes: int,
+    ) -> None:
+        """``uncovered()``: the guarded devices that the last round found in use without a lease; None before one."""
+        self._leaving = frozenset[ResourceId]()  # leases that are about to be given back under their uses
+        self._store_device = os.fsencode(store_device)
+        self._devices = devices
+        self._leases = leases
+        self._uncovered = uncovered
+        self._deposed = deposed
+        self._is_shut_down = is_shut_down
+        self._root = root
+        self._run_dir = run_dir
+        self._most_bytes = most_bytes
+        self._sorted_at: object = None
+        self._unguarded = set[DevNum]()
+        self._system = set[DevNum]()
+        self._used = set[DevNum]()  # at the last look
+        self._used_before = set[DevNum]()  # in the round before
+        self._inherited: frozenset[UnleasedUse] | None = None
+        self._fitted_for: object = None
+        self._told = frozenset[UnleasedUse]()
+        self._untold: list[ResourceId] = []
+
+    async def inherit(self, boot_id: str, look: Telling) -> None:
+        """Take the uses that an earlier daemon of this boot has published. They stand until this one has looked."""
+        if self._inherited is None:
+            records = (each for each in await look.nodes() if each.holder.boot_id == boot_id)
+            self._inherited = uses_in(entry for record in records for entry in record.luns)
+
+    def status(self) -> dict[str, object]:
+        return {"untold_uses": [*map(str, self._untold)]} if self._untold else {}
+
+    def can_do_without(self, leases: frozenset[ResourceId]) -> bool:
+        """Tell whether this round has published the uses under these leases. The next round tries in any case."""
+        published = leases <= self._leaving and not any(map(Resources(self._untold).meet, leases))
+        self._leaving = leases
+        return published
+
+    def has_data(self) -> bool:
+        """Tell whether it has named a use that can end before the node does."""
+        return not all(use.system for use in self._told)
+
+    async def now(self, *, same_round: bool) -> frozenset[UnleasedUse]:
+        """Look, and return as many as the store has room for."""
+        devices = self._devices
+        await self._sort()
+        uncovered = self._uncovered()
+        suspects = self._used.union(uncovered or (), self._system, self._unguarded & devices.uses.all_noted())
+        if self._unguarded - suspects:
+            suspects |= self._unguarded & self._leases.uses.counted()
+        if devices.alone:
+            suspects |= devices.uses.all_noted() | self._leases.uses.counted()
+        before = self._used_before = self._used_before if same_round else self._used
+        self._used = set()
+        found = set(self._inherited or ()) if uncovered is None or devices.unseen else set()
+        mounted: set[DevNum] | None = None
+        async for dev in in_portions(suspects):
+            known = devices.known.get(dev)
+            if known is None or not (bare := self._unleased(known.device)) or not self._writes(known.device):
+                continue
+            self._used.add(dev)
+            lasts = dev in before or dev in (uncovered or ()) or known.device.system or known.device.in_use
+            if not (lasts or self._leaving):
+                mounted = self._leases.uses.mounted() if mounted is None else mounted
+                if dev not in mounted:
+                    continue
+            found.update([UnleasedUse(resource, bool(known.device.system)) for resource in bare])
+        if (found, devices.seen()) != self._fitted_for:
+            self._fitted_for = found, devices.seen()
+            self._fit(found)
+        return self._told
+
+    async def _sort(self) -> None:
+        """Select the devices that need a look in each round. A quiet node does that only once."""
+        catalogue = self._devices.catalogue
+        if self._sorted_at == (now := (catalogue.changes, catalogue.judgements)):
+            return
+        system = self._devices.of_system()
+        below = {dev for device in system for dev in device.below}
+        below.update(mounts.node(self._root, self._store_device))  # all nodes write to the disk of sanlock
+        unguarded = [x.device for x in catalogue.known.values() if not x.guarding.guarded and x.device.dev not in below]
+        self._unguarded = {
+            x.dev async for x in in_portions(unguarded) if not all(is_node_only(r.lun) for r in x.resources)
+        }
+        self._system = self._unguarded.intersection(device.dev for device in system)
+        self._sorted_at = now
+
+    def _unleased(self, device: Device) -> list[ResourceId]:
+        """A name that many disks may have would refuse another node its own disk."""
+        named = [r for r in device.resources if not is_node_only(r.lun)]
+        if device.unidentified and len(named) == len(device.resources) and not device.problem:
+            return []
+        return [r for r in named if not (self._is_leased(r) or self._deposed(r.lun) or self._leases.is_stopped(r))]
+
+    def _is_leased(self, resource: ResourceId) -> bool:
+        held = () if self._devices.alone else filter(None, map(self._leases.of, resource.wholes()))
+        return any(x.lease.mode is not Mode.PR and x.lease.resource not in self._leaving for x in held)
+
+    def _writes(self, device: Device) -> bool:
+        devices, dev = self._devices, device.dev
+        if dev not in self._system or device.system == SWAP:
+            if not (dev in self._system or devices.uses.older.seen_since(dev) or any(self._leases.uses.writing(dev))):
+                return False
+            if devices.uses.older.is_closed(dev) or self._is_only_mapped(device) or devices.table.of_metadata(device):
+                return False
+            if self._is_cut(device) or self._is_shut_down(dev):
+                return False
+        return not is_read_only(self._root, dev)
+
+    def _is_only_mapped(self, device: Device) -> bool:
+        """The uses of a map count by its own number. But a thin pool or a mirror of LVM writes also when it is idle."""
+        above = {each.dev: each for each in self._devices.above(device.dev)}
+        holders = (each for each in above.values() if above.keys().isdisjoint(each.below))
+        maps = ("dm-", "drbd") if self._devices.alone else "dm-"  # the standby's own disk may have the same name
+        return any(each.name.startswith(maps) for each in holders) and not is_internal(device)
+
+    def _is_cut(self, device: Device) -> bool:
+        known, gone = self._devices.known, self._devices.classifier.gone
+        stack = [known[dev].device for dev in (device.dev, *device.below) if dev in known and dev not in gone]
+        beat = read_beat(self._run_dir)
+        disks = [each for each in stack if not each.below]
+        return all(beat is not None and each.name in beat.cut for each in disks)
+
+    def _fit(self, found: Collection[UnleasedUse]) -> None:
+        """If room is short, a LUN that no other node sees is named whole, and last. No use loses its place."""
+        seen = self._devices.seen()
+        if _size(found) > self._most_bytes and not self._devices.alone:  # sqlite knows of no other node
+            found = {x if x.resource.lun in seen else x._replace(resource=ResourceId(x.resource.lun)) for x in found}
+        left = self._most_bytes
+        before = Resources(use.resource for use in self._told)
+        told = set()
+        for use in sorted(
+            found, key=lambda x: (not before.meet(x.resource), x.resource.lun not in seen, not x.system, x.resource)
+        ):
+            left -= _size([use])
+            if left >= 0:
+                told.add(use)
+        self._told = frozenset(told)
+        self._untold = sorted(use.resource for use in found if use not in told)
+
+
+def _size(uses: Iterable[UnleasedUse]) -> int:
+    return sum(len(use.entry()) for use in uses)

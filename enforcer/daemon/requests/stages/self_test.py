@@ -1,0 +1,39 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The stages that answer the self-test (``kernel/selftest``), whatever the policy says.
+
+The requests of its short form leave no record, and the daemon's counters leave them out.
+"""
+
+from __future__ import annotations
+
+from enforcer.daemon.requests.request import GO_ON, Request
+from enforcer.kernel.abi import Op
+from enforcer.kernel.selftest import BY_DAEMON, PHANTOM, PHANTOM_PATH
+from enforcer.model.intent import Effect, Source, Verdict
+
+FSTYPE = b"enforcer-probe"  # no filesystem: the benchmark mounts it to time the upcall alone
+ERRNO = BY_DAEMON[Op.SB_MOUNT]
+REASON = "the self-test was refused its scratch device"
+_PHANTOM_PATH = PHANTOM_PATH.encode()
+
+
+def is_self_test(request: Request) -> bool:
+    """True for a request about what does not exist, and what only the short self-test names."""
+    entry = request.entry
+    return entry.fstype == FSTYPE or entry.dev == PHANTOM or entry.source == _PHANTOM_PATH
+
+
+async def answer(request: Request) -> Verdict | None:
+    """The refusal that the short self-test waits for."""
+    if not is_self_test(request):
+        return GO_ON
+    return Verdict(Effect.REFUSE, BY_DAEMON[request.entry.op], Source.POLICY, "the daemon's self-test", final=False)
+
+
+async def answer_scratch(request: Request) -> Verdict | None:
+    """What ``enforcer selftest`` has asked for its scratch device."""
+    if request.found.scratch is None:
+        return GO_ON
+    if request.found.scratch is Effect.PERMIT:
+        return Verdict(Effect.PERMIT, 0, Source.POLICY, "the self-test mounts its scratch device", final=False)
+    return Verdict(Effect.REFUSE, BY_DAEMON[request.entry.op], Source.POLICY, REASON, self_test=True)

@@ -1,0 +1,152 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds the reasons for which no reservation can be promised on a LUN."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Collection
+
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.reserved_luns import ReservedLuns
+from enforcer.daemon.reservations.joining import foreign
+from enforcer.daemon.reservations.lun_ports import LOOK_S, LunPorts, why
+from enforcer.daemon.reservations.membership import VOLATILE, Membership
+from enforcer.daemon.reservations.named import misses_the_name
+from enforcer.model.disks.resource import Mode, ResourceId
+from enforcer.model.lease import Holder
+from enforcer.model.reservations.reservation import Kind
+from enforcer.model.reservations.roster import Boot, Role, Roster
+from enforcer.storage.commands.not_now import passes
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.multipathd import MultipathdSocket
+from enforcer.storage.reservations import initiators
+from enforcer.storage.reservations.commands import NvmePort, Port
+from enforcer.stores.claims import fence_command
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import for_terminal
+
+# Without an answer, the use goes on with no promise for as long as it lasts. A slow moment must not cost that.
+_PATIENT_S = 12.0
+
+
+class _Unread(str):
+    """The reason if the storage has not told its reservation."""
+
+    __slots__ = ()
+
+
+def shut_out_by(trouble: str, roster: Roster, me: Boot, wanted: Collection[ResourceId]) -> str:
+    """Name a node whose reservation would make this node's writes fail, if the storage could not be asked; or "".
+
+    An idle member without a lease could not give its key back. One with a lease only joins, and yields to ours.
+    A holder of what is ``wanted`` is left to the store, so that the caller waits for its release. But the store lets
+    the writers of a cluster filesystem in side by side.
+    """
+    for member in roster.members if isinstance(trouble, _Unread) else ():
+        held = [each.lease for each in roster.leases_of(member.boot)]
+        awaited = any(x.mode is not Mode.CW and x.resource.meets(resource) for x in held for resource in wanted)
+        stays = member.role is Role.WRITER and not awaited
+        if member.node != me[0] and (stays or (member.role is Role.IDLE and not held)):
+            fence = fence_command(Holder(*member.boot, ""))
+            then = "then end the reservation on a node that can read it, and only then try again"
+            off = f"once it is off, confirm that, {then}; to confirm: {fence}"
+            return f"{member.node} may have reserved it, so writes would fail; repair the storage's paths, or {off}"
+    return ""
+
+
+class Fitness:
+    """Asks the storage, multipathd, and what the other nodes have published."""
+
+    def __init__(self, devices: Devices, disks: DiskAccess, multipathd: MultipathdSocket, luns: ReservedLuns) -> None:
+        self._luns = luns
+        self._devices, self._disks, self._multipathd = devices, disks, multipathd
+        self._map_keys: dict[str, str] = {}  # LUN -> multipathd's last answer
+        self._of_node: tuple[int, frozenset[str]] | None = None  # and after how many changes of devices it was read
+
+    def initiators(self) -> frozenset[str]:
+        """All initiators of this node, for the other nodes to compare with theirs."""
+        if self._of_node is None or self._of_node[0] != self._devices.changes:
+            self._of_node = self._devices.changes, initiators.of_node(self._disks.root)
+        return self._of_node[1]
+
+    async def against(self, member: Membership, kind: Kind, *, volatile: bool) -> str:
+        """The first reason, or "". ``volatile``: the storage may forget. It notes the member's initiators.
+
+        Raises EnforcerError if the storage says "not now" for too long. That is no reason to do without a reservation.
+        """
+        ports = member.ports
+        if len(names := sorted({r.lun for path in ports.paths() for r in path.resources})) > 1:
+            # giving back the one would end the reservation of the other
+            return f"it is leased under {len(names)} names, {' and '.join(names)}"
+        report = None
+        try:
+            report = await ports.report(_PATIENT_S)
+            if reason := foreign(report) or ("" if report.type else self._against_neighbours(ports, kind)):
+                return reason
+            abilities = await ports.abilities()
+            if kind not in abilities.kinds:
+                return f"it does not know reservations of the type {kind.name}"
+            if not (abilities.can_persist or volatile):
+                return VOLATILE
+            member.initiators = await self._initiators(ports)
+        except OSError as error:
+            if passes(error):
+                hint = "try again; if that lasts, check the ports of the storage array: multipath -ll"
+                raise EnforcerError(f"{member.lun} cannot be reserved now: {why(error)}", hint=hint) from None
+            return _Unread(why(error)) if report is None else why(error)
+        return member.unable or self._against_initiators(member) or await self._against_multipathd(ports)
+
+    async def _initiators(self, ports: LunPorts) -> tuple[str, ...]:
+        names = [path.name for path in ports.paths()]
+        found = await asyncio.to_thread(
+            lambda: {x for name in names for x in initiators.of_disk(self._disks.root, name)}
+        )
+        return tuple(sorted(found)) if found or not ports.nvme else (await ports.by_any(_host),)
+
+    def _against_neighbours(self, ports: LunPorts, kind: Kind) -> str:
+        """A node that does not reserve could never take the LUN from a dead holder, not even after a fencing.
+
+        Older versions reserve bare SCSI disks too, and do not say so.
+        """
+        for other in self._devices.others.neighbours or () if ports.nvme or kind is not Kind.WE else ():
+            if other.active and ports.lun in other.published.luns and not other.published.reserves:
+                return f"{other.node} sees it and reserves nothing; upgrade that node, and give it [lost] reservation"
+        if older := misses_the_name(self._devices, self._luns, ports.lun):
+            remedy = f'upgrade that node, or write "{ports.lun}" there on each node'
+            return f"{older.node} is too old for this spelling of its name in [lost] reservation; {remedy}"
+        return ""
+
+    def _against_initiators(self, member: Membership) -> str:
+        mine = member.initiators
+        if any(map(initiators.is_zero, mine)):
+            return "its NVMe host identifier is zero; give this node one of its own in /etc/nvme/hostid"
+        if member.ports.nvme and len(mine) > 1:
+            return "its paths have different NVMe host identifiers; connect all with that of /etc/nvme/hostid"
+        for other in self._devices.others.neighbours or ():
+            if other.active and (same := sorted(other.published.initiators.intersection(mine))):
+                file = "/etc/nvme/hostid" if member.ports.nvme else "/etc/iscsi/initiatorname.iscsi"
+                both = f"both are {for_terminal(same[0])}"
+                return f"the storage cannot tell this node from {other.node}: {both}; give each its own {file}"
+        return ""
+
+    async def _against_multipathd(self, ports: LunPorts) -> str:
+        """With a key of its own, multipathd registers paths again, also after this node was preempted."""
+        for each in ports.maps():
+            with contextlib.suppress(OSError):  # it is busy: its last answer stands
+                try:
+                    answer = await self._multipathd.ask(f"getprkey map {each.name}", LOOK_S)
+                except ConnectionRefusedError:
+                    answer = "none"
+                if answer != "timeout":
+                    self._map_keys[ports.lun] = answer
+            if ports.lun not in self._map_keys:
+                return "multipathd has not said whether it has a reservation_key for it"
+            if self._map_keys[ports.lun].startswith("0x"):
+                return "multipathd has a reservation_key for it; remove that from multipath.conf"
+        return ""
+
+
+def _host(port: Port) -> str:
+    """A controller on PCIe has no host identifier in sysfs."""
+    return initiators.of_host(port.namespace.host_identifier() if isinstance(port, NvmePort) else b"")

@@ -1,0 +1,33 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The findings of a full run directory, and of an audit log that loses records. Each lasts as long as its cause."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from shlex import quote
+
+from enforcer.audit.writer import AuditLog
+from enforcer.linux.files import room
+from enforcer.model.findings import Finding, finding
+
+
+def of_run(run_dir: Path) -> list[Finding]:
+    lack = room.shortage(run_dir)
+    if lack is None:
+        return []
+    said = f"{run_dir} has no room ({lack.strerror}): new leases may promise no takeover, and a daemon may not restart"
+    return [finding("run-full", "", said, _make_room(run_dir))]
+
+
+def of_audit_log(log: AuditLog, log_dir: Path) -> list[Finding]:
+    if why := log.why_losing():
+        return [finding("audit-log-loses", "", f"the audit log loses records: {why}", _make_room(log_dir))]
+    if log.is_overflowing:
+        said = "the audit log loses records: it has filled two files since its last rotation"
+        remedy = "end the flood that enforcer log shows, then: logrotate --force /etc/logrotate.d/mount-enforcer"
+        return [finding("audit-log-loses", "", said, remedy)]
+    return []
+
+
+def _make_room(directory: Path) -> str:
+    return f"make room there; to see what is full: df --output=target,pcent,ipcent {quote(str(directory))}"

@@ -1,0 +1,46 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Wires the claims."""
+
+from __future__ import annotations
+
+import asyncio
+
+from enforcer.cluster.pacemaker.pacemaker_configuration import read_stored
+from enforcer.daemon.claims.claimant import Claimant
+from enforcer.daemon.claims.signs import Signs
+from enforcer.daemon.claims.stored import ClaimFile, Writer
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.health.watch import CibWatch
+from enforcer.daemon.reconcile import neighbours
+from enforcer.daemon.wiring.core import Base
+from enforcer.linux.hardware import hardware_identity
+from enforcer.model.disks.resource import Device
+from enforcer.settings import StoreKind, ViewKind
+
+
+def make_signs(base: Base, devices: Devices, cib: CibWatch) -> Signs:
+    root = base.disks.root
+    has_pacemaker = (root / "var/lib/pacemaker").exists
+
+    async def managed() -> list[Device]:
+        if base.settings.cluster.view is not ViewKind.PACEMAKER and not await asyncio.to_thread(has_pacemaker):
+            return []
+        resources = cib.last_heard if cib.last_heard is not None else await asyncio.to_thread(read_stored, root)
+        return await cib.named(resources) if resources else []
+
+    return Signs(devices, base.disks, managed, lambda: cib.last_heard or ())
+
+
+async def recall(base: Base, devices: Devices, signs: Signs) -> Claimant | None:
+    """Guard the disks that are not private, before the gate serves. A node that is alone claims nothing."""
+    if devices.alone:
+        return None
+    root, path = base.disks.root, base.seen_file.with_name("claims.json")
+    after_0_6 = await asyncio.to_thread(lambda: base.seen_file.exists() and not path.exists())
+    if after_0_6:
+        await neighbours.recall(devices, base.seen_file)  # a store without sessions has not had that done
+    has_pods = base.settings.store.kind is StoreKind.KUBERNETES
+    me = Writer(base.me.node, await asyncio.to_thread(hardware_identity, root), base.me.boot_id)
+    claimant = Claimant(me.node, devices, base.policy, signs, ClaimFile(path, me), base.store.nodes, has_pods=has_pods)
+    await claimant.recall(after_0_6=after_0_6 and not devices.seen_unknown())
+    return claimant

@@ -1,0 +1,149 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The parts that all features stand on. Only ``assembly.py`` and this folder see these bundles."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from enforcer.audit.journal import Journal
+from enforcer.cluster.own_manager_name import OwnManagerName
+from enforcer.cluster.view import ClusterView
+from enforcer.daemon.base.current_policy import CurrentPolicy
+from enforcer.daemon.config.backends import Guarantees, make_store
+from enforcer.daemon.config.own_session import OwnSession
+from enforcer.daemon.config.reload import Configuration
+from enforcer.daemon.control.events import News
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.reserved_luns import ReservedLuns
+from enforcer.daemon.devices.shutdowns import ShutDown
+from enforcer.daemon.leases.lease_client import LeaseClient
+from enforcer.daemon.leases.leases import Leases
+from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.reporting.recorder import Recorder, recording
+from enforcer.daemon.reservations.lease_reservations import Reservations
+from enforcer.daemon.usage.uncounted_uses import UncountedUses
+from enforcer.kernel.tables import Tables
+from enforcer.linux.files import atomic_file, room
+from enforcer.model.disks.resource import Device
+from enforcer.model.intent import Intent, Verdict
+from enforcer.model.lease import Holder
+from enforcer.node.identity import holder, node_name
+from enforcer.node.machine import Machine
+from enforcer.settings import Settings
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.lvm.maps import VolumeMaps
+from enforcer.storage.uevents import UeventSocket
+from enforcer.stores.interface import LeaseStore
+from enforcer.util.clock import boot_ns
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """How the daemon is to be started. ``pinned``: the gate outlives it; ``audit_only``: nothing is refused."""
+
+    settings: Settings
+    pinned: bool = True
+    audit_only: bool = False
+    root: Path = Path("/")  # where /dev, /proc and /sys are
+    # For tests. None stands for that of this machine.
+    disks: DiskAccess | None = None
+    journal: Journal | None = None
+    uevents: UeventSocket | None = None
+    shut_down: ShutDown | None = None  # of filesystems, after an eviction or a takeover
+    cut: Callable[[str, Device], None] | None = None  # of one way to a LUN, or of a logical volume
+    reconfigure_multipathd: Callable[[], Awaitable[bool]] | None = None
+    policy_given: bool = False  # the command line has replaced the policy_dirs of the file
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Base:
+    """The parts that are there before the gate."""
+
+    start: Start
+    settings: Settings
+    began_ns: int  # boot clock
+    machine: Machine
+    me: Holder
+    policy: CurrentPolicy
+    store: LeaseStore
+    store_state: StoreState
+    own_manager_name: OwnManagerName
+    recorder: Recorder
+    news: News
+    disks: DiskAccess
+    reserved: ReservedLuns
+    volume_maps: VolumeMaps
+
+    @property
+    def run_dir(self) -> Path:
+        return Path(self.settings.paths.run_dir)
+
+    @property
+    def seen_file(self) -> Path:
+        """The file that keeps which LUNs the other nodes see."""
+        return Path(self.settings.paths.state_dir) / "seen.json"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Core:
+    """The gate's tables, the devices, the cluster manager and this node's leases."""
+
+    tables: Tables
+    devices: Devices
+    view: ClusterView
+    client: LeaseClient
+    leases: Leases
+    session: OwnSession
+    uncounted: UncountedUses
+    reservations: Reservations
+
+
+@contextmanager
+def opened_base(
+    start: Start, configuration: Configuration, guarantees: Guarantees, judged: Callable[[Intent, Verdict], None]
+) -> Iterator[Base]:
+    """Make the base, and keep its audit log open. The store is not open yet. ``judged`` hears of every verdict."""
+    settings, paths = start.settings, start.settings.paths
+    machine = Machine(holder(node_name(settings.node.name), Path(paths.run_dir)), Path(paths.state_dir), start.root)
+    me = machine.holder
+    store = make_store(settings, me, configuration.access, guarantees)
+    for directory, mode in ((paths.run_dir, 0o755), (paths.state_dir, 0o750), (paths.log_dir, 0o750)):
+        try:
+            Path(directory).mkdir(parents=True, exist_ok=True, mode=mode)
+        except OSError as error:
+            if not room.lack_in(error):  # the gate works without state and log, and their writers report it
+                raise
+    atomic_file.sweep(Path(paths.state_dir))
+    machine.remember()  # before this boot has any lease
+    with recording(settings, me, pinned=start.pinned, judged=judged, journal=start.journal) as recorder:
+        disks = start.disks or DiskAccess(start.root / "dev", root=start.root)
+        named = settings.lost.reservation if settings.store.renews else ()
+        reserved = ReservedLuns(
+            named,
+            Path(paths.run_dir),
+            me.boot_id,
+            volatile=settings.lost.reservation_volatile,
+            state_dir=Path(paths.state_dir),
+            eviction=settings.lost.reservation_eviction,
+        )
+        whole = settings.lvm.whole_groups if settings.store.knows_extents else ("*",)
+        store_state = StoreState()
+        yield Base(
+            start=start,
+            settings=settings,
+            began_ns=boot_ns(),
+            machine=machine,
+            me=me,
+            policy=CurrentPolicy(configuration.first_policy),
+            store=store,
+            store_state=store_state,
+            own_manager_name=OwnManagerName(Path(paths.run_dir), me.boot_id, store_state.hurry),
+            recorder=recorder,
+            news=News(me.node),
+            disks=disks,
+            reserved=reserved,
+            volume_maps=VolumeMaps(disks, whole, reserved.named),
+        )

@@ -1,0 +1,110 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds the devices of this node at the start, and wires what follows them afterwards."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from functools import partial
+
+from enforcer.daemon.checks.veto_verb import VetoVerb
+from enforcer.daemon.config.policies import tell_fstypes
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.guard.passive_maps import PassiveMaps
+from enforcer.daemon.devices.local_disks import LocalDisks
+from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
+from enforcer.daemon.hotplug.disk_naming import DiskNaming
+from enforcer.daemon.hotplug.hotplug import Hotplug
+from enforcer.daemon.hotplug.multipathd import Multipathd
+from enforcer.daemon.judging.gate import Gate
+from enforcer.daemon.reconcile.neighbours import recall
+from enforcer.daemon.usage.cut_recovery import WayBack
+from enforcer.daemon.wiring.core import Base, Core
+from enforcer.daemon.wiring.feature import Feature
+from enforcer.kernel import abi
+from enforcer.settings import StoreKind, ViewKind
+from enforcer.storage import unwatched_disk
+from enforcer.storage.identity import content_names
+from enforcer.storage.identity.given_names import find_names
+from enforcer.storage.identity.map_memory import MapMemory
+from enforcer.storage.identity.resolve import Identities
+from enforcer.storage.identity.system import SystemSearch
+
+
+@dataclass(frozen=True, kw_only=True)
+class Disks(Feature):
+    hotplug: Hotplug
+    local: LocalDisks | None = None
+
+
+async def find_devices(base: Base, kernel: Gate, outdated: OutdatedStacks | None = None) -> tuple[Devices, DiskNaming]:
+    """Put every device of this node into the kernel's tables, before anything is enforced.
+
+    A gate that has outlived the last daemon keeps its entries until ``resume_writing``. Without the claims and the
+    comparisons, the disks that have no rule would be open meanwhile.
+    """
+    paths, store = base.settings.paths, base.settings.store
+    own = [paths.state_dir, paths.run_dir, paths.log_dir]
+    if store.device:
+        own.append(store.device)  # sanlock writes to it on every node
+    names = find_names(base.settings.disks.names, base.disks, base.me.node)
+    memory = MapMemory(base.run_dir / "maps")
+    identities = Identities(base.disks.root, node=base.me.node, given=names, volumes=base.volume_maps, memory=memory)
+    devices = Devices(
+        kernel.tables,
+        identities,
+        policy=base.policy,
+        system=SystemSearch(identities, own, base.disks),
+        deadline=store.renews,
+        run_dir=base.run_dir,
+        alone=store.kind is StoreKind.SQLITE,
+        outdated=outdated,
+    )
+    devices.table.asks = devices.alone and base.settings.cluster.view is not ViewKind.NONE
+    maps = PassiveMaps(devices, base.policy, base.disks)
+    identities.passive = maps.holds if store.kind is StoreKind.KUBERNETES else maps.is_shared_luks
+    if not kernel.adopted:
+        kernel.tables.configure(enforce=0)
+    elif not devices.alone:
+        devices.classifier.pause_writing()
+    tell_fstypes(base.policy.now, kernel.tables)
+    if devices.seen_unknown():  # or every disk of this node would be guarded until a lease store answers
+        await recall(devices, base.seen_file)
+    if not devices.alone:
+        devices.content_names = await asyncio.to_thread(content_names.read, base.settings.paths.state_dir)
+    await asyncio.to_thread(devices.rescan)
+    return devices, DiskNaming(devices, names)
+
+
+@contextmanager
+def wired(base: Base, core: Core, naming: DiskNaming) -> Iterator[Disks]:
+    """Listen to the kernel's uevents until the end."""
+    devices, leases, notice = core.devices, core.leases, base.recorder.notice
+    multipathd = Multipathd(base.run_dir, base.store_state, notice, reconfigure=base.start.reconfigure_multipathd)
+    lost = (core.tables.stats.get(0) or abi.Stats()).events_lost  # a refusal may be among them
+    if lost and any(known.device.carrier for known in devices.known.values()):
+        multipathd.may_be_refused()
+    back = WayBack(
+        devices, base.disks, base.run_dir, busy=leases.uses.busy, notice=notice, reconfigure=multipathd.at_once
+    )
+    local = LocalDisks(devices.table, devices.catalogue, core.tables, base.disks)
+    hotplug = Hotplug(
+        devices, leases.partitions, naming.soon, looked_at=leases.paths.ask_again, uevents=base.start.uevents
+    )
+    store = base.settings.store
+    lease_disk = store.device if store.kind is StoreKind.SANLOCK else ""
+    unwatch = partial(asyncio.to_thread, unwatched_disk.set_to, lease_disk, base.disks.root)
+    with closing(hotplug):
+        yield Disks(
+            hotplug=hotplug,
+            local=local,
+            acting={"veto-clear": VetoVerb(leases.cleans, notice, leases.vetoes).clear},
+            status=(naming.status,),
+            on_kernel_event=(local.hear,),
+            on_verdict=(multipathd.hear,),
+            on_start=(unwatch,),
+            early_loops=(hotplug.run, naming.run),  # disks come and change while the first round waits for the store
+            loops=(back.run, leases.paths.run, multipathd.run, local.run),
+        )

@@ -1,0 +1,54 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Wires the fence agents and the fencings that the cluster manager tells of."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+from enforcer.audit.failures import Failures
+from enforcer.cluster.view import ClusterView
+from enforcer.daemon.fencing.fence_agents import Agents, keeping_output
+from enforcer.daemon.fencing.fence_verbs import FenceVerbs
+from enforcer.daemon.fencing.fences import Fences
+from enforcer.daemon.fencing.manager_fencings import ManagerFencings
+from enforcer.daemon.fencing.node_news import NodeNews
+from enforcer.daemon.leases.grant.peer_uses import PeerUses
+from enforcer.daemon.wiring.core import Base
+from enforcer.daemon.wiring.feature import Feature
+from enforcer.settings import StoreKind
+
+
+@dataclass(frozen=True, kw_only=True)
+class Fencing(Feature):
+    fences: Fences
+    fencings: ManagerFencings
+
+
+@asynccontextmanager
+async def wired(base: Base, view: ClusterView, peer_uses: PeerUses | None = None) -> AsyncIterator[Fencing]:
+    """End the agents that still run at the end."""
+    node, store, notice = base.me.node, base.store, base.recorder.notice
+    agents = Agents(base.settings.fencing, node, switch_off=keeping_output(Failures(base.run_dir)))
+    fences = Fences(agents, store, view, notice, peer_uses=peer_uses)
+    fencings = ManagerFencings(
+        view,
+        store,
+        node,
+        notice,
+        with_facts=notice,
+        users=peer_uses.holders if peer_uses else tuple,
+        shared_store=base.settings.store.kind is not StoreKind.SQLITE,
+    )
+    try:
+        yield Fencing(
+            fences=fences,
+            fencings=fencings,
+            acting=FenceVerbs(node, store, fences, notice).verbs,
+            on_leases=(NodeNews(base.news, store).hear,),
+            loops=(fencings.run,),
+            findings=(fencings.names.findings,),
+        )
+    finally:
+        await fences.close()

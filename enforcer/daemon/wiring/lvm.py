@@ -1,0 +1,31 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Wires the volumes of LVM."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from enforcer.daemon.lvm.parts import VolumeParts
+from enforcer.daemon.lvm.unguarded_disks import UnguardedDisks
+from enforcer.daemon.lvm.volumes import Volumes
+from enforcer.daemon.wiring.core import Base, Core
+from enforcer.daemon.wiring.feature import Feature
+
+
+@dataclass(frozen=True, kw_only=True)
+class Lvm(Feature):
+    volumes: Volumes
+
+
+def wire(base: Base, core: Core) -> Lvm:
+    unguarded = UnguardedDisks(core.devices, base.policy)
+    parts = VolumeParts(core.client, core.devices, core.leases, base.volume_maps, base.recorder.notice, unguarded.hear)
+    volumes = Volumes(core.client, parts)
+    return Lvm(
+        volumes=volumes,
+        reading={"group": volumes.verbs.group},
+        acting={"handover": volumes.verbs.handover},
+        status=(unguarded.status,),
+        on_leases=(volumes.handovers.hear, volumes.double_writes.hear),
+        loops=(volumes.run,),
+    )

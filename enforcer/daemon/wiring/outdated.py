@@ -1,0 +1,35 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Wires the watch over outdated stacks."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from enforcer.daemon.checks.outdated_remedies import describe
+from enforcer.daemon.checks.outdated_stacks import OutdatedWatch
+from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
+from enforcer.daemon.wiring.core import Base
+from enforcer.daemon.wiring.feature import Feature
+from enforcer.kernel.tables import Tables
+
+
+@dataclass(frozen=True, kw_only=True)
+class Outdating(Feature):
+    watch: OutdatedWatch
+
+
+def recall(base: Base) -> OutdatedStacks:
+    """Read what the daemon before has found. The guard's first entries need it."""
+    return OutdatedStacks(base.run_dir / "outdated.json", base.me.boot_id)
+
+
+def wire(base: Base, tables: Tables, devices: Devices, stacks: OutdatedStacks) -> Outdating:
+    watch = OutdatedWatch(stacks, devices, tables, base.disks, base.me, base.recorder.notice)
+    watch.review()
+
+    def status() -> dict[str, object]:
+        found = describe(watch.review(), devices.catalogue)
+        return {"outdated": found} if found else {}
+
+    return Outdating(watch=watch, status=(status,), on_look=(watch.hear_look,))

@@ -1,0 +1,24 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Wires the reserves of the run and state directories, and the findings of a filesystem without room."""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+
+from enforcer.daemon.space import findings, upkeep
+from enforcer.daemon.wiring.core import Base
+from enforcer.daemon.wiring.feature import Feature
+
+
+def wire(base: Base) -> Feature:
+    state_dir, log_dir = Path(base.settings.paths.state_dir), Path(base.settings.paths.log_dir)
+    return Feature(
+        findings=(partial(findings.of_run, base.run_dir), partial(findings.of_audit_log, base.recorder.log, log_dir)),
+        early_loops=(
+            partial(upkeep.keep_reserve, base.run_dir),
+            partial(upkeep.keep_reserve, state_dir),
+            partial(upkeep.create, state_dir),
+            partial(upkeep.create, log_dir),
+        ),
+    )

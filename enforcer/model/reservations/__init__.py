@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Persistent reservations, their keys and rosters as data. No I/O."""

@@ -1,0 +1,235 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Devices that are never guarded, because the node itself stands on them.
+
+What holds /, /usr, /etc, /boot, /var, the daemon's own state and log, and the node's own swap, and everything *below*
+those devices: the partition, its disk, every path of a multipath map. Taking such a device away from the node
+would not protect the cluster, it would kill the node with the daemon in it.
+
+A whole disk below a system partition is a system device as well: whoever writes to all of it already holds
+the node's root filesystem in his hands. Its *other* partitions are not: a data partition beside / is guarded
+as usual. Likewise a PV below the root LV is system, the other LVs on it are not.
+
+Swap that was switched on on a guarded device is a use like any other, under a lease: it makes nothing of the system's,
+or the whole disk would be unguarded by it, with the partitions that other nodes have mounted.
+
+The daemon searches at its start, and again when something that the last search has read is no longer so.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from enum import StrEnum
+from pathlib import Path
+from typing import TypeVar, cast
+
+from enforcer.linux.files.file_stat import cached_stat
+from enforcer.linux.files.small_file import content
+from enforcer.model.disks.resource import DevNum
+from enforcer.model.places import SYSTEM_PATHS
+from enforcer.storage import mounts, nodes
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.identity.resolve import Identities
+from enforcer.storage.nodes import below_root, filesystem_of
+from enforcer.storage.pools.system import SystemPools
+from enforcer.storage.sysfs import Unreadable
+
+T = TypeVar("T")
+
+
+class _Reason(StrEnum):
+    """The reasons that decisions go by. All others are only shown."""
+
+    SWAP = "holds active swap"
+
+
+SWAP: str = _Reason.SWAP
+_LAYERS = frozenset({b"lowerdir", b"lowerdir+", b"upperdir", b"workdir", b"datadir+"})
+_MAX_NESTING = 8
+
+#: Finding no device below one of these means that one was missed (autofs: not mounted yet), not that there is
+#: none.
+_SHOULD_HAVE_DEVICES = frozenset({"btrfs", "bcachefs", "zfs", "autofs"})
+
+
+@dataclass(frozen=True, slots=True)
+class SystemDevices:
+    """``reasons``: device -> "holds /usr". ``unresolved``: sentences on what could not be found out."""
+
+    reasons: dict[DevNum, str] = field(default_factory=dict)
+    unresolved: tuple[str, ...] = ()
+
+
+def system_devices(
+    identities: Identities,
+    keep: Iterable[Path | str] = (),
+    *,
+    device_of: Callable[[bytes], DevNum] | None = None,
+    guarded: Callable[[DevNum], bool] = lambda _: False,
+) -> SystemDevices:
+    """Find them. ``keep`` are state, log and run directories and the paths, or the device, of a local store member.
+
+    ``guarded`` tells of a device that swap was switched on on it under the guard's eyes.
+    ``device_of`` tells st_dev of a path (default: a look below the root). Paths that do not exist are passed
+    over. Never raises: what cannot be told stands in ``unresolved``.
+    """
+    return _Search(identities, device_of, guarded, SystemPools(DiskAccess(root=identities.root))).run(
+        [*SYSTEM_PATHS, *map(str, keep)]
+    )
+
+
+class SystemSearch:
+    """Calls :func:`system_devices`, but only if its result may have changed. One thread at a time may call it.
+
+    No event tells of a link that leads elsewhere, or of a new member of an array. So each call repeats the few readings
+    of the last search, and compares them.
+    """
+
+    def __init__(
+        self, identities: Identities, keep: Iterable[Path | str] = (), disks: DiskAccess | None = None
+    ) -> None:
+        self._identities, self._paths = identities, [*SYSTEM_PATHS, *map(str, keep)]
+        self._pools = SystemPools(disks or DiskAccess(root=identities.root))
+        self._last: tuple[_Readings, SystemDevices] | None = None
+
+    def __call__(self, *, guarded: Callable[[DevNum], bool]) -> SystemDevices:
+        """Like a search, it asks ``guarded`` about all active swap, and about no other device."""
+        if self._last is not None and not self._last[1].unresolved and self._last[0].still_true():
+            return self._last[1]
+        search = _Search(self._identities, None, guarded, self._pools)
+        self._last = search.read, search.run(self._paths)
+        return self._last[1]
+
+
+class _Readings:
+    """Makes each reading of a search once, and keeps its result."""
+
+    def __init__(self) -> None:
+        self._results: dict[tuple[Callable[..., object], tuple[object, ...]], object] = {}
+
+    def __call__(self, read: Callable[..., T], *arguments: object) -> T:
+        if (read, arguments) not in self._results:
+            self._results[read, arguments] = read(*arguments)
+        return cast(T, self._results[read, arguments])
+
+    def still_true(self) -> bool:
+        """Repeat them in their order, up to the first difference: a later one may depend on an earlier one."""
+        try:
+            return all(read(*arguments) == result for (read, arguments), result in self._results.items())
+        except (OSError, ValueError, Unreadable):
+            return False
+
+
+class _Search:
+    def __init__(
+        self,
+        identities: Identities,
+        device_of: Callable[[bytes], DevNum] | None,
+        guarded: Callable[[DevNum], bool],
+        pools: SystemPools,
+    ) -> None:
+        self._identities, self._guarded = identities, guarded
+        self._pools = pools
+        self._root = identities.root
+        self._device_of = device_of or self._stat_dev
+        self.read = _Readings()
+        self._mounts = mounts.parse(self.read(_content, self._root / "proc/self/mountinfo"))
+        self._reasons: dict[DevNum, str] = {}
+        self._unresolved: list[str] = []
+
+    def run(self, paths: list[str]) -> SystemDevices:
+        for path in paths:
+            if found := self._node(os.fsencode(path)):
+                self._add(found, f"is {path}")
+            else:
+                self._hold(os.fsencode(path), f"holds {path}", 0)
+        try:
+            swaps = self.read(mounts.swaps, self._root)
+        except Unreadable as error:
+            self._unresolved.append(str(error))
+            swaps = ()
+        for path_ in swaps:
+            found = self._node(path_)
+            if found:
+                self._add(found, SWAP)
+            else:
+                self._hold(path_, SWAP, 0)  # a swap file
+        return SystemDevices(self._reasons, tuple(dict.fromkeys(self._unresolved)))
+
+    def _node(self, path: bytes) -> list[DevNum]:
+        """The device behind a path, as a list of one or none."""
+        with contextlib.suppress(OSError, ValueError):
+            if path.startswith(b"/") and (found := self.read(_numbers, below_root(self._root, path))):
+                return [found[1]] if found[1] else []
+        return []
+
+    def _stat_dev(self, path: bytes) -> DevNum:
+        found = self.read(_numbers, below_root(self._root, path))
+        if found is None:
+            raise FileNotFoundError(path)
+        return found[0]
+
+    def _hold(self, path: bytes, reason: str, nesting: int) -> None:
+        try:
+            dev = self._device_of(path)
+        except (FileNotFoundError, NotADirectoryError):
+            return
+        except (OSError, ValueError) as error:
+            self._unresolved.append(f"{reason}: {error}")
+            return
+        if str(self._root) == "/":
+            path = os.path.realpath(path)
+        mount = mounts.covering(self._mounts, path, dev)
+        if mount is None and not dev.major:
+            # A btrfs subvolume has a number of its own, which mountinfo does not show.
+            mount = mounts.covering(self._mounts, path)
+        devices = [dev] if dev.major else []
+        if mount is not None:
+            try:
+                devices += self.read(mounts.block_devices, self._root, mount)
+                if mount.fstype == "zfs":
+                    devices += self.read(self._pools.disks, re.split(rb"[/@]", mount.source)[0])
+            except Unreadable as error:
+                self._unresolved.append(f"{reason}: {error}")
+        if devices:
+            self._add(devices, reason)
+        elif mount is not None and mount.fstype == "overlay" and nesting < _MAX_NESTING:
+            for key, value in mounts.split_options(mount.options):
+                if key in _LAYERS:
+                    for layer in _split_layers(value) if key == b"lowerdir" else (value,):
+                        self._hold(layer, reason, nesting + 1)
+        elif mount is None or mount.fstype in _SHOULD_HAVE_DEVICES:
+            what = f" for {mount.fstype}" if mount is not None else ""
+            self._unresolved.append(f"{reason}: no block device found{what}")
+
+    def _add(self, devices: Iterable[DevNum], reason: str) -> None:
+        for dev in devices:
+            if reason == SWAP and self.read(self._guarded, dev):
+                continue
+            for each in (dev, *self.read(self._identities.below, dev)):
+                self._reasons.setdefault(each, reason)
+
+
+def _content(file: Path) -> bytes:
+    try:
+        return content(str(file))
+    except OSError:
+        return b""
+
+
+def _numbers(path: Path) -> tuple[DevNum, DevNum | None] | None:
+    """The filesystem of a path, and the device if it is a node. None if there is no such path. Raises OSError."""
+    try:
+        info = cached_stat(path)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    return filesystem_of(info), nodes.number_of(info)
+
+
+def _split_layers(value: bytes) -> tuple[bytes, ...]:
+    """Overlayfs parts lower layers with ":" and data-only ones with "::"; a colon in a path is "\\:"."""
+    parts = value.replace(b"\\\\", b"\0").replace(b"\\:", b"\1").split(b":")
+    return tuple(part.replace(b"\1", b":").replace(b"\0", b"\\") for part in parts if part)

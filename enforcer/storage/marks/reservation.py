@@ -1,0 +1,207 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Persistent reservations of SCSI-3 and NVMe: whether the storage itself would take a write from this node.
+
+Format: PERSISTENT RESERVE IN, SPC-4 6.15, big-endian; TransportID, SPC-4 7.6.4. READ RESERVATION tells whether there is
+one; READ FULL STATUS, which a target need not know, tells by which initiators it was registered. An initiator of this
+node that is entitled is no objection: with fence_scsi or mpathpersist every living node is a registrant.
+
+The storage enforces its reservation anyway, so that is a mark only if it provably shuts this node out.
+
+No fact about a node excuses a reservation: fenced or not, as long as it stands our writes fail with a conflict, in the
+middle of a journal's replay. It has to be preempted or released first.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Callable, Sequence, Set
+from enum import IntEnum
+from typing import NamedTuple
+
+from enforcer.model.reservations.reservation import KEY_MARK
+from enforcer.storage.marks.marks import ANY_DEVICE, Damaged, Mark
+from enforcer.storage.reservations.initiators import NVME
+from enforcer.util.escape import from_bytes
+
+LAYER = "scsi-pr"
+THIS_NODE = "this node"  # stands for an NVMe host identifier that the path itself has
+
+
+class PersistentReserveIn(IntEnum):
+    """Service actions of PERSISTENT RESERVE IN."""
+
+    READ_KEYS = 0
+    READ_RESERVATION = 1
+    READ_FULL_STATUS = 3
+
+
+#: Parameter data of a service action, or None if the device knows no such command. Raises OSError.
+ReserveIn = Callable[[PersistentReserveIn], bytes | None]
+
+_SCSI_REMEDY = "let its holder release it, or preempt it; to see it: sg_persist --in --read-full-status {path}"
+_OWN_REMEDY = (
+    "mount-enforcer has made it; set [lost] reservation here, or on its holder: enforcer reservation clear {lun}"
+)
+_NVME_REMEDY = "let its holder release it, or preempt it; to see it: nvme resv-report --eds {path}"
+_HOLDER_ONLY = {1: "Write Exclusive", 3: "Exclusive Access"}
+_REGISTRANTS = {
+    5: "Write Exclusive, registrants only",
+    6: "Exclusive Access, registrants only",
+    7: "Write Exclusive, all registrants",
+    8: "Exclusive Access, all registrants",
+}
+_ALL_REGISTRANTS = 7  # this type and the next
+_UNREAD_NAME = re.compile("[0-9a-f]*")  # of a transport that transport_id() does not know
+
+
+class Reservation(NamedTuple):
+    """The reservation in force. ``key`` is 0 for the types that all registrants hold."""
+
+    key: int
+    type: int
+
+
+class Registrant(NamedTuple):
+    """One I_T nexus that is registered; ``initiator`` as in ``initiators``, escaped."""
+
+    key: int
+    holds: bool
+    initiator: str
+
+
+def marks(
+    reserve_in: ReserveIn,
+    initiators: Callable[[], Set[str]],
+    path: str = ANY_DEVICE,
+    lun: str = ANY_DEVICE,
+    own_key: Callable[[int], bool] = lambda _: False,
+    refused: Callable[[], bool] = lambda: False,
+) -> tuple[Mark, ...]:
+    """The mark of a reservation under which none of ``initiators()`` (this node's) may write.
+
+    For the remedy, ``path`` is the device file here, and ``lun`` the name that other nodes know too.
+    If the names do not tell: ``own_key`` knows the keys that this node makes, and ``refused()`` tries a write.
+    Raises Damaged, and what ``reserve_in`` raises.
+    """
+    answer = reserve_in(PersistentReserveIn.READ_RESERVATION)
+    found = reservation(answer) if answer is not None else None
+    if found is None:
+        return ()
+    registered = listed_registrants(reserve_in)
+    may_write = entitled(found, registered, initiators())
+    if may_write:
+        return ()
+    listed = [each.key for each in registered]
+    if not listed and found.type in _REGISTRANTS:
+        listed += keys(reserve_in(PersistentReserveIn.READ_KEYS) or bytes(8))
+    ours_alone = all(key >> 48 << 48 == KEY_MARK for key in listed or [found.key])
+    writers = listed if found.type in _REGISTRANTS else [found.key]
+    if may_write is None and not (ours_alone and not any(map(own_key, writers))) and not refused():
+        return ()
+    holders = ", ".join(dict.fromkeys(each.initiator for each in registered if each.holds))
+    nvme = any(each.initiator.startswith(NVME) for each in registered)
+    return (
+        Mark(
+            LAYER,
+            "",
+            holders or f"key {found.key:#x}",
+            f"its {'NVMe' if nvme else 'SCSI'} reservation ({kind(found)}): held by {holders or f'key {found.key:#x}'}",
+            excusable=False,
+            remedy=(_OWN_REMEDY if ours_alone else _NVME_REMEDY if nvme else _SCSI_REMEDY).format(path=path, lun=lun),
+        ),
+    )
+
+
+def listed_registrants(reserve_in: ReserveIn) -> tuple[Registrant, ...]:
+    """List the registrants; none if the target does not tell, or has more than fit into an answer."""
+    try:
+        return registrants(reserve_in(PersistentReserveIn.READ_FULL_STATUS) or bytes(8))
+    except (OSError, Damaged):
+        return ()
+
+
+def entitled(found: Reservation, registered: Sequence[Registrant], initiators: Set[str]) -> bool | None:
+    """Tell whether one of these initiators may write. None if the registrants have no names to compare them with."""
+    writers = [each.initiator for each in registered if each.holds or found.type in _REGISTRANTS]
+    if not {THIS_NODE, *initiators}.isdisjoint(writers):
+        return True
+    known = {NVME, *map(_transport, initiators)} - {""}  # an NVMe path tells its own name
+    return False if writers and known.issuperset(map(_transport, writers)) else None
+
+
+def _transport(initiator: str) -> str:
+    if _UNREAD_NAME.fullmatch(initiator):
+        return ""
+    return next(filter(initiator.startswith, ("fc.", "sas.", NVME)), "iscsi")
+
+
+def kind(found: Reservation) -> str:
+    """The type of a reservation in the words of SPC-4."""
+    return _HOLDER_ONLY.get(found.type) or _REGISTRANTS.get(found.type) or f"type {found.type:x}h"
+
+
+def reservation(data: bytes) -> Reservation | None:
+    """The answer to READ RESERVATION, None if there is none. Raises Damaged."""
+    body = _body(data)
+    if not body:
+        return None
+    if len(body) < 16:
+        raise Damaged("the answer to READ RESERVATION is cut short", data)
+    return Reservation(struct.unpack_from(">Q", body)[0], body[13] & 0xF)
+
+
+def keys(data: bytes) -> tuple[int, ...]:
+    """The answer to READ KEYS: one for each I_T nexus that is registered, in no order. Raises Damaged."""
+    return tuple(key for (key,) in struct.iter_unpack(">Q", _body(data)[: len(_body(data)) // 8 * 8]))
+
+
+def registrants(data: bytes) -> tuple[Registrant, ...]:
+    """The answer to READ FULL STATUS. Raises Damaged."""
+    body, found, at = _body(data), [], 0
+    while at < len(body):
+        if at + 24 > len(body):
+            raise Damaged("the answer to READ FULL STATUS is cut short", data)
+        key, flags, length = struct.unpack_from(">Q4xB7xI", body, at)
+        if at + 24 + length > len(body):
+            raise Damaged("the answer to READ FULL STATUS is cut short", data)
+        found.append(Registrant(key, bool(flags & 1), transport_id(body[at + 24 : at + 24 + length])))
+        at += 24 + length
+    return tuple(found)
+
+
+def transport_id(data: bytes) -> str:
+    """``fc.5001...``, ``sas.5...``, the name of an iSCSI initiator without its session, or plain hex."""
+    protocol = data[0] & 0xF if data else None
+    if protocol == 0 and len(data) >= 16:
+        return f"fc.{data[8:16].hex()}"
+    if protocol == 6 and len(data) >= 12:
+        return f"sas.{data[4:12].hex()}"
+    if protocol == 5 and len(data) > 4:
+        return from_bytes(data[4:]).partition(",i,0x")[0].lower()
+    return data.hex()
+
+
+def answer_to(action: PersistentReserveIn, type_: int, registered: Sequence[Registrant]) -> bytes:
+    """The answer that a SCSI disk with this reservation would give. Initiators are named as those of iSCSI."""
+    if action is PersistentReserveIn.READ_KEYS:
+        body = b"".join(struct.pack(">Q", each.key) for each in registered)
+    elif action is PersistentReserveIn.READ_RESERVATION:
+        holder = next((each.key for each in registered if each.holds and type_ < _ALL_REGISTRANTS), 0)
+        body = struct.pack(">Q5xB2x", holder, type_) if type_ else b""
+    else:
+        names = [b"\5\0\0\0" + each.initiator.encode() for each in registered]
+        body = b"".join(
+            struct.pack(">Q4xB7xI", each.key, each.holds, len(name)) + name
+            for each, name in zip(registered, names, strict=True)
+        )
+    return struct.pack(">II", 0, len(body)) + body
+
+
+def _body(data: bytes) -> bytes:
+    if len(data) < 8:
+        raise Damaged("an answer to PERSISTENT RESERVE IN is cut short", data)
+    length = struct.unpack_from(">I", data, 4)[0]
+    if len(data) < 8 + length:
+        raise Damaged("an answer to PERSISTENT RESERVE IN is cut short", data)
+    return data[8 : 8 + length]

@@ -1,0 +1,169 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Reads and writes DiskLeases. It remembers those that this node has a lease in, or was refused by.
+
+A DiskLease without a lease stays only for its records of clean releases. Nobody tells when a volume is deleted, and the
+API server scans all objects for each list. So each node deletes the oldest of those that it has left.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from weakref import WeakValueDictionary
+
+from enforcer.model.disks.resource import Mode, ResourceId
+from enforcer.model.lease import UNREADABLE, Holder, Lease
+from enforcer.stores.kubernetes import cleans
+from enforcer.stores.kubernetes.connection.api import GROUP, Api, Json
+from enforcer.stores.kubernetes.objects import Objects, Stored, label
+from enforcer.stores.kubernetes.records import DiskLease
+
+_HOLDER = "holder"
+_LEFT_BY = "left-by"
+_FREE = f"is.{GROUP}/free"  # a label for people who use kubectl
+MOST_LEFT = 100  # by one node; a kubelet runs 110 pods by default
+
+
+class DiskLeases:
+    """A caller that names a LUN has its turn. Every request raises StoreUnavailable."""
+
+    def __init__(self, api: Api, node: str) -> None:
+        self._objects, self._node = Objects(api, "DiskLease", "disk"), node
+        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self.known: dict[str, DiskLease] = {}
+        self.unanswered = False  # a write has got no answer since the last look for this node's leases
+        self._last_left = 0  # the version of the last DiskLease that it has left since the last trim
+
+    @asynccontextmanager
+    async def turn(self, luns: Iterable[str]) -> AsyncIterator[None]:
+        """Keep the other tasks of this process away from these LUNs."""
+        async with AsyncExitStack() as stack:
+            for lun in sorted(set(luns)):
+                await stack.enter_async_context(self._turns.setdefault(lun, asyncio.Lock()))
+            yield
+
+    async def get(self, lun: str) -> DiskLease | None:
+        found = await self._objects.decoded(lun, partial(DiskLease.read, before=self.known.get(lun)), self._forget)
+        if found is None:
+            self.known.pop(lun, None)
+            return None
+        return self._note(found)
+
+    def _forget(self, malformed: Stored) -> None:
+        """Keep a disk that has only refused this node from failing every sweep. A grant reads it anyway."""
+        if (disk := self.known.get(malformed.of)) and all(x.holder.node != self._node for x in disk.leases):
+            del self.known[malformed.of]
+
+    async def for_people(self) -> list[Lease]:
+        """List all leases. A malformed DiskLease shows as one lease of the whole disk."""
+
+        def whole(stored: Stored) -> tuple[Lease, ...]:
+            return (Lease(ResourceId(stored.of), Mode.EX, Holder("?", UNREADABLE, "", ()), 0, ""),)
+
+        disks = await self._objects.all_decoded(lambda stored: DiskLease.read(stored).leases, whole)
+        return [lease for leases in disks for lease in leases]
+
+    async def ensure(self, lun: str) -> DiskLease:
+        return self._note(DiskLease.read(await self._objects.ensure(lun), self.known.get(lun)))
+
+    async def all(self, holder: str = "", *, since: int | None = None) -> list[DiskLease]:
+        """List all, or those in which a node has a lease."""
+        return [*map(DiskLease.read, await self._objects.all(holder and label(_HOLDER, holder), since=since))]
+
+    async def write(self, old: DiskLease, leases: Collection[Lease]) -> DiskLease | None:
+        """Replace the leases, and delete an empty object. None if it has changed, perhaps by this write."""
+        stored = old.stored
+        nodes = {lease.holder.node for lease in leases}
+        labels = {label(_HOLDER, node) for node in nodes}
+        spec = old.spec_with(leases)
+        if stays := not leases and bool(cleans.read(spec)):
+            labels = {label(_LEFT_BY, self._node), _FREE}
+        try:
+            if old.leases or leases or stays:
+                if (done := await self._objects.swap(stored, spec, labels, held=bool(leases))) is None:
+                    return None
+                stored = done
+            new = self._note(DiskLease.read(stored, old))
+            if not leases and not stays:
+                await self._objects.delete(stored)
+            self._last_left = stored.version if stays else self._last_left
+            return new
+        except BaseException:
+            self.unanswered = True
+            raise
+
+    async def change(
+        self,
+        lun: str,
+        change: Callable[[Sequence[Lease]], Sequence[Lease]],
+        clean: Mapping[ResourceId, Json] | None = None,
+        *,
+        anew: bool = False,
+    ) -> None:
+        """Write what ``change`` makes of the leases, and read again until that has won.
+
+        ``clean``: the entries of clean releases. Each is written only together with the removal of its lease.
+        ``anew``: write unchanged leases too, because that makes late writes fail.
+        """
+        while True:
+            found = await self.get(lun)
+            before = found.leases if found else ()
+            if (after := tuple(change(before))) == before and not (anew and before):
+                return
+            if found is None:
+                await self.ensure(lun)
+                continue
+            stay = set(map(id, after))
+            entries = [clean[x.resource] for x in before if id(x) not in stay and x.resource in clean] if clean else []
+            fields = cleans.adding(found.stored.spec, entries, found.known_cleans) if entries else {}
+            if await self.write(found.having(fields), after):
+                return
+
+    async def remove(
+        self, lun: str, goes: Callable[[Lease], bool], clean: Mapping[ResourceId, Json] | None = None
+    ) -> list[Lease]:
+        """Remove some leases, and return them. For ``clean`` see :meth:`change`."""
+        gone: list[Lease] = []
+
+        def kept(leases: Sequence[Lease]) -> list[Lease]:
+            gone.extend(lease for lease in leases if goes(lease) and lease not in gone)
+            return [lease for lease in leases if not goes(lease)]
+
+        await self.change(lun, kept, clean)
+        return gone
+
+    async def clear_clean(self, lun: str, resources: Collection[ResourceId]) -> bool:
+        """Delete the records of clean releases of these resources. False if there was none."""
+        cleared = False
+        while found := await self.get(lun):
+            spec = found.stored.spec
+            if not (records := [record for record in cleans.read(spec) if record.resource in resources]):
+                break
+            await self.write(found.having(cleans.without(spec, records)), found.leases)
+            cleared = True
+        return cleared
+
+    async def trim(self) -> None:
+        """Delete the oldest DiskLeases that this node has left. It needs no turn, because each deletion compares."""
+        if since := self._last_left:
+            self._last_left = 0
+            left = map(DiskLease.read, await self._objects.all(label(_LEFT_BY, self._node), since=since))
+            free = sorted((disk.stored for disk in left if not disk.leases), key=lambda stored: stored.version)
+            for stored in free[:-MOST_LEFT]:
+                await self._objects.delete(stored)
+
+    async def inherit(self, node: str) -> None:
+        """Count the DiskLeases that a retired or dead node has left as this node's, so that somebody trims them."""
+        for disk in map(DiskLease.read, await self._objects.all(label(_LEFT_BY, node))):
+            async with self.turn([disk.stored.of]):
+                await self.write(disk, disk.leases)
+
+    def _note(self, found: DiskLease) -> DiskLease:
+        lun = found.stored.of
+        if not found.leases:
+            self.known.pop(lun, None)
+        elif lun in self.known or any(lease.holder.node == self._node for lease in found.leases):
+            self.known[lun] = found
+        return found

@@ -1,0 +1,133 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Sorts the nodes that see a LUN by their *stance* on it, which is the way in which they guard it. No I/O.
+
+One node of each stance is enough to tell whether a LUN is protected. There are few stances, whatever the number of
+nodes: the letters of ``Guard``, and the words below. A node that guards parts of a LUN adds its policy to the letter.
+
+These fields of a NodeDisk count only while it has a state, because an older version keeps them without a look:
+
+=======  ===============================================================================================================
+stances  all of its stances, and ``silent`` while it misses a node; each is a label too
+knows    for each stance, the LUNs on which it knows another node with it: a hexadecimal mask over the sorted names
+misses   the nodes that it watches, and that have fallen silent
+=======  ===============================================================================================================
+
+A node without a state, such as one of 0.3.0, names in ``shared`` the LUNs that it knows any other node to see. It tells
+each node that lacks a LUN there. So a node with a state names only those on which it knows a node without one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from enforcer.model import node_state
+from enforcer.model.disks import disk_facts
+from enforcer.model.disks.resource import ResourceId
+from enforcer.model.node_state import Gate, Guard, NodeState
+from enforcer.stores.kubernetes.connection.api import Json
+from enforcer.stores.kubernetes.objects import texts
+from enforcer.stores.kubernetes.records import NodeDisk
+
+UNKNOWN = "unknown"  # it has no state
+SILENT = "silent"  # it has no session, or its state is of an earlier boot
+DEPARTED = "departed"  # it is silent, and its Node was deleted
+DETACHED = "detached"
+_NOT_READY = "not-ready"  # beside its guard: it could not take the LUN over, so its holder must hear of one such node
+_NO_DISK = "none"  # the name is a former one
+_OPEN = "open"  # it lists parts, and enforces on none
+_UNGUARDED = (UNKNOWN, DETACHED, _NOT_READY, _NO_DISK, Guard.OFF, Guard.AUDIT)
+
+Stance = tuple[str, str]  # a LUN, and a stance on it
+
+
+@dataclass(frozen=True, slots=True)
+class Sharer:
+    """One node's record, in these terms."""
+
+    record: NodeDisk
+    has_state: bool
+    takes: frozenset[Stance]
+    knows: frozenset[Stance]
+    misses: tuple[str, ...] = ()
+
+    @classmethod
+    def read(cls, record: NodeDisk) -> Sharer:
+        """No grant depends on these fields. So a damaged one only makes its node seem to know less."""
+        state = state_in(record.entries, record.holder.boot_id)
+        takes = _stances(state, record.sees, record.policy)
+        knows = {(lun, UNKNOWN) for lun in record.shared}
+        misses: tuple[str, ...] = ()
+        with suppress(TypeError, ValueError, AttributeError):
+            if state is not None:
+                names = sorted(record.sees)
+                for stance, mask in record.stored.spec.get("knows", {}).items():
+                    bits = reversed(f"{int(mask, 16):b}")
+                    knows |= {(lun, stance) for lun, bit in zip(names, bits, strict=False) if bit == "1"}
+                misses = texts(record.stored.spec.get("misses", []))
+        return cls(record, state is not None, takes, frozenset(knows), misses)
+
+    @property
+    def guards(self) -> frozenset[Stance]:
+        """Pick the stances with which it guards something."""
+        return frozenset(each for each in self.takes if each[1] not in _UNGUARDED and not each[1].endswith(_OPEN))
+
+    def tells_of(self, news: Stance) -> bool:
+        """Tell whether a node that reads this record learns the news."""
+        return news in self.takes or (news[1] == SILENT and bool(self.misses) and news in self.knows)
+
+    def lacks(self, news: frozenset[Stance]) -> set[Stance]:
+        """Pick the stances on its LUNs that it has not heard of. A node without a state hears of none."""
+        return {each for each in news - self.knows if each[0] in self.record.sees} if self.has_state else set()
+
+    def thinks_unshared(self, luns: frozenset[str]) -> bool:
+        """Tell whether it sees one of these LUNs, and knows no other node that does."""
+        return not (luns & self.record.sees) <= luns_of(self.knows)
+
+
+def state_in(entries: Sequence[str], boot_id: str) -> NodeState | None:
+    """Read the state among a node's entries, if it is of this boot."""
+    told = disk_facts.read(entries)
+    state = node_state.read(told.state, told.luns | told.former)
+    return state if state is not None and state.boot_id == boot_id else None
+
+
+def luns_of(stances: Collection[Stance]) -> frozenset[str]:
+    return frozenset(lun for lun, _ in stances)
+
+
+def fields(me: Sharer, knows: Collection[Stance], misses: Collection[str]) -> Json:
+    """Write this node's fields. They fit only the LUNs that ``me`` sees."""
+    if not me.has_state:
+        return {"shared": sorted(luns_of(knows) & me.record.sees), "stances": None, "knows": None, "misses": None}
+    places = {lun: place for place, lun in enumerate(sorted(me.record.sees))}
+    masks: dict[str, int] = {}
+    for lun, stance in knows:
+        if lun in places and stance != UNKNOWN:
+            masks[stance] = masks.get(stance, 0) | 1 << places[lun]
+    return {
+        "shared": sorted(lun for lun, stance in knows if lun in places and stance == UNKNOWN),
+        "stances": sorted({stance for _, stance in me.takes} | ({SILENT} if misses else set())),
+        "knows": {stance: f"{mask:x}" for stance, mask in masks.items()},
+        "misses": sorted(misses),
+    }
+
+
+def _stances(state: NodeState | None, luns: Collection[str], policy: str) -> frozenset[Stance]:
+    if state is None:
+        return frozenset((lun, UNKNOWN) for lun in luns)
+    not_ready = {ResourceId.parse(each.resource).lun for each in state.obstacles}.intersection(luns)
+    guards = ((lun, _stance(state.gate, state.guards, lun, policy)) for lun in luns)
+    return frozenset((*guards, *((lun, _NOT_READY) for lun in not_ready)))
+
+
+def _stance(gate: Gate, guards: Mapping[str, node_state.LunGuard], lun: str, policy: str) -> str:
+    if (guard := guards.get(lun)) is None:
+        return _NO_DISK
+    if gate is Gate.OFF:
+        return DETACHED
+    if guard.parts or guard.whole in (Guard.MIXED, Guard.PARTS):
+        is_open = {guard.whole, *(each for _, each in guard.parts)} <= {Guard.OFF, Guard.AUDIT}
+        return f"{guard.whole}-{policy[:8]}-{_OPEN if is_open else gate}"  # enforcer=audit leaves the policy the same
+    return f"{guard.whole}-{gate}" if guard.whole is Guard.ENFORCE and gate is Gate.UNPINNED else guard.whole.value

@@ -1,0 +1,181 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Everything that uses a subject, gathered and grouped by owner."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from enforcer.model.disks.resource import DevNum
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.mounts import Mount
+from enforcer.storage.sysfs import Unreadable
+from enforcer.umount.users import managers, namespaces, sockets, stack
+from enforcer.umount.users.kernel_uses import KernelUse, KernelUses, Kind
+from enforcer.umount.users.lookup import read
+from enforcer.umount.users.managers import Need
+from enforcer.umount.users.owners import Owner, owner
+from enforcer.umount.users.processes import Found, Process, Scan, Wanted
+from enforcer.umount.users.subject import Mounts, Spread, Subject, spread
+from enforcer.umount.users.unnamed import Unnamed
+from enforcer.util.errors import EnforcerError
+from enforcer.util.escape import from_bytes
+from enforcer.util.plural import counted
+
+_LOCAL = frozenset({"devtmpfs", "ext2", "ext3", "ext4", "xfs", "btrfs", "f2fs", "tmpfs", "ramfs", "rootfs", "overlay"})
+
+
+@dataclass(frozen=True, slots=True)
+class MountPoint:
+    """A place where a filesystem is mounted."""
+
+    path: str  # escaped
+    fstype: str
+    source: str  # escaped
+    dev: DevNum
+    within: str = ""  # whose mount namespace it is, if not ours
+
+
+@dataclass(frozen=True, slots=True)
+class OwnerUse:
+    """What the processes of one owner use."""
+
+    owner: Owner
+    processes: tuple[Process, ...]
+
+    def count(self, what: str) -> int:
+        """The sum of one field of the processes."""
+        return sum(int(getattr(process, what)) for process in self.processes)
+
+
+@dataclass(slots=True)
+class Answer:
+    """What was found. ``unseen`` says where we could not look."""
+
+    subject: Subject
+    mounts: list[MountPoint] = field(default_factory=list)
+    below: list[MountPoint] = field(default_factory=list)  # mounted on a directory of it
+    stacked: list[MountPoint] = field(default_factory=list)  # on a loop device whose file lies on it, and the like
+    owners: list[OwnerUse] = field(default_factory=list)
+    kernel: list[KernelUse] = field(default_factory=list)
+    needs: list[Need] = field(default_factory=list)
+    unnamed: list[str] = field(default_factory=list)
+    unseen: list[str] = field(default_factory=list)
+    may_not_look: bool = False  # root would see more
+
+
+def pids_of(proc: Path) -> tuple[int, ...]:
+    """All processes but this one. Raises OSError."""
+    numbers = (int(entry.name) for entry in proc.iterdir() if entry.name.isascii() and entry.name.isdigit())
+    return tuple(sorted(number for number in numbers if number != os.getpid()))
+
+
+def find_uses(
+    subject: Subject, mounts: Mounts, pids: Sequence[int], root: Path, *, ask_managers: bool = True
+) -> Answer:
+    """Look at mounts, processes and the kernel's own uses. Raises nothing: what cannot be seen is said.
+
+    A caller that asks systemd and Pacemaker itself turns ``ask_managers`` off.
+    """
+    answer = Answer(subject)
+    all_of_it = spread(subject, mounts, root)
+    proc = root / "proc"
+    bound = sockets.bound_on(all_of_it.filesystems, proc, pids)
+    if bound.failed:
+        answer.unseen.append(f"sockets that are bound to a name there: {bound.failed}")
+    found = Scan(_wanted(all_of_it, mounts, frozenset(bound.inodes)), proc).look(pids)
+    answer.owners = by_owner(found.using)
+    _mounts(answer, all_of_it, mounts, proc)
+    uses = KernelUses(all_of_it, mounts, root)
+    of_nfs = (uses.nfs_exports, uses.nfs_clients, uses.nfs_locks)
+    for look in (uses.devices, uses.swap, uses.overlays, *of_nfs, uses.scsi_targets, uses.nvme_targets):
+        try:
+            answer.kernel += [use for use in look() if use.dev not in subject.devices]
+        except Unreadable as error:
+            answer.unseen.append(str(error))
+    if ask_managers:
+        units = managers.active_units(all_of_it, mounts, root)
+        resources = managers.resources(all_of_it, mounts, managers.programs(proc, pids), root)
+        for needs in (units, resources):
+            try:
+                answer.needs += needs
+            except EnforcerError as error:
+                answer.unseen.append(str(error))
+    answer.unnamed = list(Unnamed(mounts, DiskAccess(root=root)).uses(all_of_it, found, answer.kernel))
+    _unseen(answer, found, mounts)
+    return answer
+
+
+def openers(dev: DevNum, mounts: Mounts, pids: Sequence[int], root: Path) -> tuple[list[OwnerUse], list[KernelUse]]:
+    """Find who has a device itself open, besides the filesystem and the maps on it."""
+    itself = Spread(frozenset(), frozenset({dev}))
+    uses, kernel = KernelUses(itself, mounts, root), list[KernelUse]()
+    for look in (uses.swap, uses.scsi_targets, uses.nvme_targets):
+        with contextlib.suppress(Unreadable):
+            kernel += look()
+    loops = (loop for loop in stack.loops(root, mounts.answers_at_once) if loop.device == dev)
+    kernel += (KernelUse(Kind.LOOP, loop.name, from_bytes(loop.file), loop.dev) for loop in loops)
+    found = Scan(_wanted(itself, mounts, frozenset()), root / "proc").look(pids)
+    return by_owner(each for each in found.using if each.devices), kernel
+
+
+def _wanted(spread: Spread, mounts: Mounts, bound: frozenset[bytes]) -> Wanted:
+    def ids(some: Iterable[Mount]) -> frozenset[bytes]:
+        return frozenset(str(mount.id).encode() for mount in some)
+
+    return Wanted(
+        ids(mount for mount in mounts.all if mount.dev in spread.filesystems),
+        ids(mounts.all),
+        spread.filesystems | spread.devices,  # a filesystem that is in no table has the number of its device
+        spread.devices,
+        ids(mount for mount in mounts.all if mount.fstype in _LOCAL) if spread.devices else frozenset(),
+        bound,
+    )
+
+
+def by_owner(using: Iterable[Process]) -> list[OwnerUse]:
+    """Who writes comes first, then who has most processes."""
+    groups: dict[Owner, list[Process]] = {}
+    for process in using:
+        groups.setdefault(owner(process.cgroup, process.comm), []).append(process)
+    found = [OwnerUse(each, tuple(processes)) for each, processes in groups.items()]
+    return sorted(found, key=lambda use: (-use.count("writing"), -len(use.processes), use.owner))
+
+
+def _mounts(answer: Answer, spread: Spread, mounts: Mounts, proc: Path) -> None:
+    itself = answer.subject.filesystems or spread.filesystems
+    for namespace in mounts.namespaces:
+        within = "" if namespace is mounts.namespaces[0] else _whose(proc, namespace.pid)
+        ids = {mount.id for mount in namespace.mounts if mount.dev in itself}
+        for mount in namespace.mounts:
+            place = MountPoint(mount.shown_target, mount.fstype, from_bytes(mount.source), mount.dev, within)
+            if mount.dev in itself:
+                answer.mounts.append(place)
+            elif mount.dev in spread.filesystems:
+                answer.stacked.append(place)
+            elif mount.parent in ids:
+                answer.below.append(place)
+
+
+def _whose(proc: Path, pid: int) -> str:
+    try:
+        return str(owner(read(f"{proc}/{pid}/cgroup"), read(f"{proc}/{pid}/comm").removesuffix(b"\n")))
+    except OSError:
+        return f"process {pid}"
+
+
+def _unseen(answer: Answer, found: Found, mounts: Mounts) -> None:
+    answer.may_not_look = found.hidden > 0
+    if found.hidden:
+        hidden = counted(found.hidden, "process belongs", "processes belong")
+        answer.unseen.append(f"{hidden} to others: only root may inspect them")
+    if found.late:
+        late = counted(found.late, "process", "processes")
+        answer.unseen.append(f"{late} could not be inspected: they wait in the kernel themselves")
+    for mount in namespaces.without_processes(mounts.namespaces):
+        answer.unseen.append(
+            f"the mount namespace that {mount.shown_target} keeps has no process: nobody sees its mounts"
+        )

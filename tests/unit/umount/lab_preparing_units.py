@@ -1,0 +1,72 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Steps before a mount, played under a systemd of their own (``lab_systemd``), which has no D-Bus."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from pathlib import Path
+from typing import Any
+
+from lab_umount import runs
+
+from enforcer.daemon.prepare.commands import Commands
+from enforcer.daemon.prepare.run import Run
+from enforcer.daemon.prepare.runs import Runs
+from enforcer.daemon.prepare.work import work_of
+from enforcer.policy.steps import Step, StepKind
+
+
+def steps(where: Path) -> dict[str, Any]:
+    """A unit with what it needs, a program that leaves a server behind, and a unit that runs already."""
+    server = where / "server"
+    server.write_text(f"#!/bin/sh\nsetsid sleep 1000 >/dev/null 2>&1 &\necho $! >{where}/pid\n")
+    server.chmod(0o755)
+    wanted = [
+        Step(StepKind.UNIT, ("san.service",)),
+        Step(StepKind.RUN, (str(server),)),
+        Step(StepKind.UNIT, ("scene.service",)),
+    ]
+
+    async def play() -> dict[str, Any]:
+        run = Run([work_of(step, {}) for step in wanted], Commands(), Runs(where, lambda *_: None, lambda _: False))
+        await run.go()
+        during, pid = runs("san.service", "log\\x2din.service", "scene.service"), int((where / "pid").read_text())
+        cgroup = Path(f"/proc/{pid}/cgroup").read_text()
+        left = await run.take_back()
+        after = runs("san.service", "scene.service")
+        units = sorted(run.units)
+        return {
+            "why": run.failure,
+            "during": [*during],
+            "cgroup": cgroup,
+            "left": left,
+            "after": [*after],
+            "units": units,
+        }
+
+    return asyncio.run(play())
+
+
+def failing(where: Path) -> dict[str, Any]:
+    async def play() -> str:
+        run = Run(
+            [work_of(Step(StepKind.UNIT, ("broken.service",)), {})],
+            Commands(),
+            Runs(where, lambda *_: None, lambda _: False),
+        )
+        await run.go()
+        return run.failure
+
+    return {"why": asyncio.run(play())}
+
+
+def verbatim(where: Path) -> list[str]:
+    """What a step and a program that is talked to get of the words in the file ``words``."""
+    echo = ("/usr/bin/printf", "%s\\n", *os.fsdecode((where / "words").read_bytes()).split("\n"))
+
+    async def play() -> list[bytes]:
+        child = await Commands().talk(echo)
+        return [(await Commands().run(echo, 60)).heard, (await child.communicate())[0]]
+
+    return [os.fsdecode(each) for each in asyncio.run(play())]
