@@ -8,6 +8,7 @@ import functools
 import graphlib
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -16,169 +17,42 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "enforcer"
 WITNESS = ROOT / "tools/shipped/witness"  # goes into the wheel too, as package data
+FILES = sorted(PACKAGE.rglob("*.py"))
+SOURCES = [file.relative_to(ROOT) for top in ("enforcer", "tests", "tools") for file in (ROOT / top).rglob("*.py")]
 
-# What each part may import besides itself and linux, the lowest layer. audit, cluster, kernel and storage know nothing
-# of one another: what they have to say to each other is said in the words of the model, by the workflow.
-MAY = {
-    "": set(),
-    "client": set(),
-    "linux": set(),
-    "model": set(),
-    "policy": {"model"},
-    "lost": {"model"},
-    "settings": {"model", "policy", "lost"},
-    "audit": {"model", "policy", "settings"},
-    "health": {"model", "audit"},
-    "history": {"model", "policy", "audit"},
-    "cluster": {"model", "policy", "settings", "lost"},
-    "kernel": {"model", "policy", "settings"},
-    "storage": {"model", "policy", "settings"},
-    "_next_boot": {"model", "policy", "settings", "storage"},
-    "_hold": {"model", "policy", "storage", "_next_boot"},
-    "_control_client": {"model", "audit"},
-    "_command_log": {"model", "settings", "lost", "audit", "cluster", "_control_client"},
-    "_planning": {
-        "model",
-        "policy",
-        "settings",
-        "audit",
-        "history",
-        "cluster",
-        "storage",
-        "uses",
-        "_next_boot",
-        "_control_client",
-    },
-    "uses": {"model", "storage", "cluster"},
-    "umount": {"model", "storage", "uses", "cluster"},
-    "ways_out": {"model", "policy", "settings", "lost", "cluster", "kernel", "storage"},
-    "workflow": {"model", "policy", "settings", "lost", "audit", "cluster", "kernel", "storage"},
-    "daemon": {
-        "_command_log",
-        "",
-        "model",
-        "policy",
-        "settings",
-        "lost",
-        "revoker",
-        "audit",
-        "cluster",
-        "kernel",
-        "storage",
-        "workflow",
-        "health",
-        "ways_out",
-        "_next_boot",
-        "_hold",
-        "uses",
-    },
-    "keeper": {"", "model", "policy", "settings", "lost", "cluster", "kernel"},
-    "install": {
-        "_command_log",
-        "model",
-        "policy",
-        "settings",
-        "lost",
-        "cluster",
-        "kernel",
-        "keeper",
-        "client",
-        "storage",
-        "ways_out",
-        "_next_boot",
-        "_hold",
-        "daemon",
-        "health",
-        "_control_client",
-    },
-    "revoker": {"", "model", "settings", "lost"},
-    "boot": {"model", "audit", "install", "cli", "_next_boot", "_hold", "_control_client"},
-    "chart": {"model", "policy", "settings", "cluster", "kernel", "install", "cli", "_next_boot", "_control_client"},
-    "cli": {
-        "_command_log",
-        "",
-        "client",
-        "model",
-        "policy",
-        "settings",
-        "lost",
-        "audit",
-        "health",
-        "history",
-        "install",
-        "kernel",
-        "cluster",
-        "storage",
-        "uses",
-        "umount",
-        "_planning",
-        "_control_client",
-        "ways_out",
-        "_next_boot",
-        "_hold",
-    },
+# A folder imports only from those before it. One that is not listed is a part of the folder above it.
+ORDER = """
+client linux util model policy settings node audit health frontend kernel storage
+cluster cluster.filesystems cluster.pacemaker
+stores.http stores stores.external stores.etcd stores.kubernetes stores.sanlock
+boot.fstab boot.hold boot.generator umount revoker keeper
+daemon.base daemon.control daemon.devices daemon.usage daemon.checks daemon.reservations daemon.leases daemon.fencing
+daemon.requests daemon.reporting daemon.named_leases daemon.takeovers daemon.lvm daemon.pools daemon.kubernetes
+daemon.prepare daemon.judging daemon.config daemon.offline daemon.hotplug daemon.mounts daemon.claims daemon.contents
+daemon.reconcile daemon.boot_hold daemon.homes daemon.standby daemon.leftovers daemon.space daemon.health daemon.status
+daemon.wiring daemon install cli boot chart
+"""
+RANK = {folder: rank for rank, folder in enumerate(["", *ORDER.split()])}
+BACKWARDS = {
+    ("daemon/requests/callers.py", "daemon.prepare"),
+    ("daemon/requests/stages/lease_stage.py", "daemon.pools"),
 }
-# What each folder of a part may import of the others. The files beside them serve all folders, and import none.
-FOLDERS = {
-    "cluster": {
-        "etcd": set(),
-        "external": set(),
-        "filesystems": set(),
-        "kubernetes": {"etcd"},  # HTTP, TLS, and how facts and times are written
-        "manager": set(),
-        "sanlock": {"etcd"},  # how facts and times are written
-    },
-    "workflow": {
-        "_evidence": set(),
-        "_outdated": {"disks"},
-        "contents": set(),
-        "disks": {"_evidence"},
-        "inspection": set(),
-        "leasing": {"_evidence", "disks", "reservations"},
-        "pools": {"disks", "leasing"},
-        "preparing": set(),
-        "requests": {"_outdated", "disks", "leasing", "pools", "preparing", "reservations", "volumes"},
-        "reservations": {"disks"},
-        "volumes": {"disks", "leasing"},
-    },
+FOR_SETTINGS = (  # the keeper loads them
+    *("linux", "settings", "policy.document", "policy.fields", "util.redact"),
+    *("model.deadlines", "model.findings", "model.guarantee", "model.places"),
+)
+THIRD_PARTY = {"cli": {"rich"}, "frontend": {"rich"}, "audit": {"elftools", "msgspec"}, "install": {"tomlkit", "yaml"}}
+LAZY = {  # imported where they are needed: a broken part must not break the rest
+    "cli": {"cluster", "kernel", "storage", "stores", "umount"},
+    "audit": THIRD_PARTY["audit"],
+    "install": THIRD_PARTY["install"],
 }
-SMALL = {
-    "settings": {
-        "enforcer.policy.document",
-        "enforcer.policy.fields",
-        "enforcer.model.deadlines",
-        "enforcer.model.findings",
-        "enforcer.util.redact",
-        "enforcer.model.places",
-        "enforcer.settings.eviction",
-        "enforcer.settings.lost",
-    }
-}  # the keeper loads it
-LAZY = {
-    ("_planning", "cluster"),
-    ("_planning", "storage"),
-    ("_planning", "uses"),
-    ("cli", "kernel"),
-    ("cli", "cluster"),
-    ("cli", "storage"),
-    ("cli", "uses"),
-    ("cli", "umount"),
-    ("audit", "elftools"),
-    ("audit", "msgspec"),
-    ("install", "tomlkit"),
-    ("install", "yaml"),
-}  # where it is needed: a broken part must not break the rest
-THIRD_PARTY = {"cli": {"rich"}, "audit": {"elftools", "msgspec"}, "install": {"tomlkit", "yaml"}}
+MOST_FILES = 27
 KEEPER_MIB, REVOKER_MIB = 30, 22
 KEEPER = "enforcer.keeper.main, enforcer.keeper.duties"
 REVOKER = "enforcer.revoker.main"
 
 Import = tuple[str, bool]  # module, at import time
-
-
-def part_of(file: Path) -> str:
-    first = file.relative_to(PACKAGE).with_suffix("").parts[0]
-    return "" if first == "__init__" else first
 
 
 @functools.cache
@@ -201,48 +75,48 @@ def imports(file: Path) -> tuple[Import, ...]:
     return tuple(walk(ast.parse(file.read_text()), True))
 
 
-def part_imported(module: str) -> str | None:
-    """The part of ours that a module belongs to, None for somebody else's."""
-    first, *rest = module.split(".")
-    if first != "enforcer":
-        return None
-    return rest[0] if rest and ((PACKAGE / rest[0]).is_dir() or (PACKAGE / f"{rest[0]}.py").exists()) else ""
-
-
-FILES = sorted(PACKAGE.rglob("*.py"))
+def folder_of(*names: str) -> str:
+    """Find the entry of ORDER for a path below ``enforcer``."""
+    return next((folder for folder in (".".join(names[:2]), ".".join(names[:1])) if folder in RANK), "")
 
 
 def wrong_imports(file: Path) -> Iterator[str]:
     """One sentence for each import of a file that breaks a rule."""
-    part = part_of(file)
+    path = file.relative_to(PACKAGE)
+    part, own = path.parts[0], folder_of(*path.with_suffix("").parts)
     for module, top in imports(file):
-        target, outside = part_imported(module), module.split(".")[0]
-        if target in (part, "linux") or (target is None and outside in sys.stdlib_module_names):
-            continue
-        if target is None and outside not in THIRD_PARTY.get(part, ()):
-            yield f"{outside} is not of the standard library"
-        if target is not None and target not in MAY[part]:
-            yield f"{part} may not import {module}"
-        if top and (part, outside if target is None else target) in LAZY:
+        first, *names = module.split(".")
+        if first == "enforcer":
+            folder = folder_of(*names)
+            first = folder.partition(".")[0]
+            if RANK[folder] > RANK[own] and (str(path), folder) not in BACKWARDS:
+                yield f"{own} may not import {module}"
+            if part == "settings" and not ".".join(names).startswith(FOR_SETTINGS):
+                yield f"settings imports little, and not {module}"
+        elif first not in sys.stdlib_module_names and first not in THIRD_PARTY.get(part, ()):
+            yield f"{first} is not of the standard library"
+        if top and first in LAZY.get(part, ()):
             yield f"{module} is imported where it is needed, not before"
-        if target is not None and part in SMALL and not module.startswith(tuple(SMALL[part])):
-            yield f"{part} imports little, and not {module}"
 
 
 def test_imports_go_one_way() -> None:
     assert [f"{file.relative_to(PACKAGE)}: {why}" for file in FILES for why in wrong_imports(file)] == []
 
 
-@pytest.mark.parametrize("part", FOLDERS)
-def test_imports_between_the_folders_of_a_part_go_one_way(part: str) -> None:
-    folders = FOLDERS[part]
-    assert {place.name for place in (PACKAGE / part).iterdir() if (place / "__init__.py").exists()} == set(folders)
-    for file in (PACKAGE / part).rglob("*.py"):
-        own = file.parent.name
-        for module, _ in imports(file):
-            names = module.split(".")
-            if names[:2] == ["enforcer", part] and names[2] in folders and names[2] != own:
-                assert names[2] in folders.get(own, ()), f"{file.relative_to(PACKAGE)} may not import {module}"
+def test_the_order_has_each_part_and_each_folder_of_the_daemon() -> None:
+    found = {".".join(file.relative_to(PACKAGE).parts[:-1][:2]) for file in FILES} | {"client"}
+    assert {folder for folder in found if "." not in folder or folder.startswith("daemon.")} <= set(RANK) <= found
+
+
+def test_no_folder_has_too_many_modules() -> None:
+    sizes = Counter(str(file.parent) for file in SOURCES if file.stem not in ("__init__", "conftest"))
+    del sizes["enforcer/cli/commands"]  # one for each command
+    assert {folder: size for folder, size in sizes.items() if size > MOST_FILES} == {}
+
+
+def test_only_modules_that_keep_their_paths_begin_with_an_underscore() -> None:
+    found = {name for file in SOURCES for name in file.parts if name.startswith("_") and not name.startswith("__")}
+    assert found == {"_gate_gone.py", "_off_boot.py", "_sanlock_name.py"}
 
 
 def circle(package: Path) -> list[str]:
@@ -284,30 +158,6 @@ def test_a_circle_is_found_wherever_its_imports_stand(back: str, tmp_path: Path)
     assert set(circle(package)) == {"pack.one", "pack.two"}
 
 
-def daemon_imports():
-    """Each file of the daemon, with the path below ``enforcer.daemon`` of each name that it imports from there."""
-    for file in (PACKAGE / "daemon").rglob("*.py"):
-        for module, _ in imports(file):
-            if module.startswith("enforcer.daemon."):
-                yield file, module.split(".")[2:]
-
-
-def test_a_feature_of_the_daemon_knows_only_itself_and_reporting_outside_its_wiring():
-    folders = {place.parent.name for place in (PACKAGE / "daemon").glob("*/__init__.py")}
-    assert {place.parent.name for place in (PACKAGE / "daemon").glob("*/wiring.py")} == folders - {"reporting"}
-    wrong = [
-        f"{file.relative_to(PACKAGE)} imports {'.'.join(path)}"
-        for file, path in daemon_imports()
-        if path[0] in {*folders, "core", "feature"} - {file.parent.name, "reporting"}
-        if file.name not in ("wiring.py", "assembly.py") and path[-1] != "Start"  # the argument of put_together()
-    ]
-    assert wrong == []
-
-
-def test_only_the_assembly_wires_features():
-    assert {file.name for file, path in daemon_imports() if "wiring" in path} == {"assembly.py"}
-
-
 @pytest.mark.parametrize("file", sorted(WITNESS.glob("*.py")), ids=lambda file: file.name)
 def test_the_witness_shares_no_code_with_what_it_checks(file: Path) -> None:
     """Its programs import the standard library and BCC, the latter when it is needed; not us, nor each other."""
@@ -320,10 +170,6 @@ def test_nothing_of_us_imports_the_witness() -> None:
     """It is started as a program, by an interpreter of its own."""
     found = [(file, module) for file in FILES for module, _ in imports(file) if "witness" in module.split(".")]
     assert [(str(file.relative_to(PACKAGE)), module) for file, module in found] == []
-
-
-def test_every_part_is_known() -> None:
-    assert {part_of(file) for file in FILES} == set(MAY)
 
 
 REPORT = """
