@@ -145,7 +145,7 @@ async def put_together(
     await devices.classifier.resume_writing()
     outdated = outdated_wiring.wire(base, kernel.tables, devices, outdated_stacks)
     named_here = base.own_manager_name.hear
-    view = make_view(base.settings, devices.resolve, base.recorder.notice, base.disks, cib.hear, named_here)
+    view = make_view(base.settings, devices.scanner.resolve, base.recorder.notice, base.disks, cib.hear, named_here)
     outside.push_async_callback(view.close)
     files = Files(base.settings, lambda: configuration.taken, audit_only=start.audit_only)
     disk_leases = DiskLeases()

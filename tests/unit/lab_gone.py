@@ -69,7 +69,7 @@ class Host(Machine):
             if name not in self.numbers:
                 self.numbers[name] = self.number(name)
                 self.disks.write(self.numbers[name], 0, b"")
-        self.devices.reclassify()
+        self.devices.scanner.reclassify()
 
     def disk(self, name, lun="a"):
         self.lun(name, DevNum(8, 16 * (ord(name[-1]) - ord("a"))), "6" + lun * 31)
@@ -103,7 +103,7 @@ class Host(Machine):
         hardware = self.dirs[name].parents[1]
         for dev in self.unlist(name):
             self.disks.remove(dev)
-            self.devices.forget(dev)
+            self.devices.classifier.forget(dev)
         return hardware
 
     def delete(self, *names):

@@ -20,7 +20,7 @@ STORAGE_MUTANTS = (
         "companion-overlooked",
         "The foreign member, journal or log alone is enough for a refusal.",
         "enforcer/daemon/requests/stages/resolver.py",
-        "problem=beside.problem, others=await self._devices.find(beside.devices))",
+        "problem=beside.problem, others=await self._devices.scanner.find(beside.devices))",
         "problem=beside.problem)",
         f"{SETS}::test_a_free_set_mounts_at_the_first_try_under_one_token",
         (f"{SETS}::test_a_free_set_mounts_at_the_first_try_under_one_token[xfs with a log device]",),

@@ -147,7 +147,7 @@ async def _work(parts: Parts, watch: Watch, where: Path) -> None:
     async with watch.phase("a reload of the policy"):
         await parts.reload.now()
     async with watch.phase("a rescan: every disk has changed"):
-        await parts.devices.look_again()
+        await parts.devices.scanner.look_again()
 
 
 def _live(gate: FakeGate, dev: int) -> bool:

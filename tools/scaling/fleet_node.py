@@ -112,13 +112,13 @@ def daemon_of(member: Node, site: Site, mode: RuleMode = RuleMode.ENFORCE, *, ha
         system=lambda **_: SystemDevices({}),
         deadline=True,
     )
-    devices.rescan()
+    devices.scanner.rescan()
     uses, state = Uses(tables, disks), StoreState()
     reserved = ReservedLuns((), site.root, member.holder.boot_id)
     reservations = Reservations(devices, member.store, member.holder, disks, reserved, uses.of)
     leases = Leases(LeaseClient(member.store, member.holder, lambda: None), devices, uses, disks, reservations)
     uncounted = UncountedUses(devices, uses, disks)
-    conflicts = Conflicts(member.store.board(), devices, member.holder, lambda *_: None)
+    conflicts = Conflicts(member.store.board(), devices.entries, member.holder, lambda *_: None)
     covered = CoveredUses(devices, leases, Consent(NoCluster(), leases), conflicts, lambda *_: None)
     coverage = Coverage(devices, policy, knows_all=isinstance(member.store, EtcdStore))
     report = Report(member.holder, policy, coverage, lambda: {"enforcing": True, "mode": "enforce"}, tuple, "")

@@ -15,8 +15,8 @@ class NewLuns:
         self.settled = frozenset[str]()
 
     async def round_begins(self, _now: object) -> None:
-        if self._in_round[0] != self._devices.changes:
-            self._in_round = self._devices.changes, self._present()
+        if self._in_round[0] != self._devices.catalogue.changes:
+            self._in_round = self._devices.catalogue.changes, self._present()
 
     async def round_has_ended(self, _leases: object) -> None:
         self.settled = self._in_round[1]

@@ -146,8 +146,8 @@ class Upkeep:
     async def _inputs(self) -> tuple[object, ...]:
         devices = self._devices
         files = await asyncio.to_thread(_versions, self._root, self._node.policy_places)
-        of_cluster = devices.seen_unknown(), self._new_luns.settled, self._resources(), self._demands
-        return files, self._policy.now.generation, devices.changes, devices.catalogue.judgements, of_cluster
+        of_cluster = devices.other_nodes.seen_unknown(), self._new_luns.settled, self._resources(), self._demands
+        return files, self._policy.now.generation, devices.catalogue.changes, devices.catalogue.judgements, of_cluster
 
     async def look(self, within_s: float = _WAIT_S) -> None:
         """Bring the files and ``found`` up to date, unless that takes long."""
@@ -207,7 +207,7 @@ class Upkeep:
                 await asyncio.to_thread(switch.write, self._root, Listing(), {})
             return []
         look = await self._write()
-        if self._devices.seen_unknown() or not self._has_udev:
+        if self._devices.other_nodes.seen_unknown() or not self._has_udev:
             return []
         return await asyncio.to_thread(lambda: look.exposure.findings() + (look.findings() if self._is_on else []))
 
@@ -215,7 +215,7 @@ class Upkeep:
         """Write the note, and then the list. Until the store has answered once, every LUN would be held."""
         async with self._turn:
             self._is_on = await asyncio.to_thread(switch.is_on, self._root)
-            writes_list = not (self._devices.seen_unknown() or self._audit_only)
+            writes_list = not (self._devices.other_nodes.seen_unknown() or self._audit_only)
             turn_on = writes_list and (turn_on or await asyncio.to_thread(self._wants_hold, self._policy.now))
             look = await self._look(holds=self._is_on or turn_on, anew=anew, is_last=is_last)
             if writes_list and (self._is_on or turn_on):
@@ -227,7 +227,7 @@ class Upkeep:
                 await asyncio.to_thread(self._note_file.reload_systemd)
             if writes_list and not is_last:
                 await asyncio.to_thread(udev.start_new, self._root, look.plan.is_free)
-            if self._is_on and not self._devices.seen_unknown():
+            if self._is_on and not self._devices.other_nodes.seen_unknown():
                 await self._record(look)
                 for hear in self._listeners:
                     await hear(look)
@@ -278,7 +278,7 @@ class Upkeep:
             return made
 
         async with self._noting:
-            return await asyncio.to_thread(look, dict(self._devices.seen()), self._resources())
+            return await asyncio.to_thread(look, dict(self._devices.other_nodes.seen()), self._resources())
 
     async def _managed(self, survey: Survey) -> dict[str, bool]:
         """Ask Pacemaker which groups it moves. Those of which it cannot tell now are left out."""
@@ -329,7 +329,7 @@ class Upkeep:
             raise EnforcerError("udev did not run when enforcerd started", hint="start udev, and restart enforcerd")
         if self._audit_only:
             raise EnforcerError("enforcerd only records, so it cannot tell the enforced disks", hint="enforcer status")
-        if self._devices.seen_unknown():
+        if self._devices.other_nodes.seen_unknown():
             raise EnforcerError("the lease store has never answered on this node", hint="enforcer doctor")
 
     async def layers(self, request: Mapping[str, object]) -> Answer:

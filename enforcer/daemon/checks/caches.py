@@ -63,8 +63,10 @@ class Freshness:
         ``ours``: what is live here and not stale; devices that it covers never were out of our hands. ``more`` is asked
         after the cached blocks have gone, and fills ``starts``. It has no answers if the partition table has changed.
         """
-        met = (self._devices.known[dev].device for resource in wanted for dev in self._devices.meeting(resource))
-        near = {device.dev: device for device in (*met, *self._devices.beside_volumes(lun))}
+        met = (
+            self._devices.known[dev].device for resource in wanted for dev in self._devices.catalogue.meeting(resource)
+        )
+        near = {device.dev: device for device in (*met, *self._devices.catalogue.beside_volumes(lun))}
         cached = [
             device
             for device in sorted(near.values(), key=lambda d: (len(d.below), d.dev), reverse=True)  # upper ones first
@@ -85,7 +87,7 @@ class Freshness:
 
     async def after_handover(self, resources: Collection[ResourceId]) -> str:
         """Drop what was cached of these resources while another node could write too. Returns the trouble, or ""."""
-        met = {dev: self._devices.known[dev].device for r in resources for dev in self._devices.meeting(r)}
+        met = {dev: self._devices.known[dev].device for r in resources for dev in self._devices.catalogue.meeting(r)}
         upper_first = sorted(met.values(), key=lambda d: (len(d.below), d.dev), reverse=True)
         cached = await asyncio.to_thread(self._perhaps_cached, upper_first)
         drops = [Question(CACHES, d.dev, partial(caches.drop_caches, self._disks, d.dev)) for d in cached]
@@ -102,7 +104,7 @@ class Freshness:
             return f"{device.name} did not answer in time"
         if not isinstance(failed, (OSError, EnforcerError)):
             raise failed
-        if await asyncio.to_thread(self._devices.carries, device.dev):
+        if await asyncio.to_thread(self._devices.uses.carries, device.dev):
             return ""  # one path that fails is what there are several for
         return f"cached blocks of {device.name} could not be dropped: {failed}"
 
@@ -120,7 +122,7 @@ class Freshness:
 
     async def _drop(self, lun: str) -> None:
         try:
-            for device in await asyncio.to_thread(self._perhaps_cached, self._devices.on_lun(lun)[::-1]):
+            for device in await asyncio.to_thread(self._perhaps_cached, self._devices.catalogue.on_lun(lun)[::-1]):
                 if not self._uses.busy(device.dev) and not self._is_left_alone(device):
                     with contextlib.suppress(OSError, EnforcerError):
                         await asyncio.to_thread(caches.drop_caches, self._disks, device.dev)

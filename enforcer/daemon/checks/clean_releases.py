@@ -146,7 +146,7 @@ class CleanReleases:
         mounted = lease.resource in self._mounted or lease.facts.get("kind") == UseKind.MOUNT
         if not mounted or lease.mode is not Mode.EX or lease.handover is not None:
             return None
-        known = filter(None, map(self._devices.known.get, self._devices.counted_for(lease.resource)))
+        known = filter(None, map(self._devices.known.get, self._devices.entries.counted_for(lease.resource)))
         paths = [each.device for each in known if lease.resource in each.device.resources]
         paths = [device for device in paths if not is_internal(device)]
         paths = sorted(filter(self._is_lowest, paths), key=lambda device: len(device.below), reverse=True)

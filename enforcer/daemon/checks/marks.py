@@ -97,7 +97,7 @@ class Vetoes:
     def __init__(self, store: LeaseStore, devices: Devices, uses: Uses, node: str, disks: DiskAccess) -> None:
         self._devices, self._uses, self._node, self._disks = devices, uses, node, disks
         self._owner_facts = OwnerFacts(store, node)
-        self._scans = Scans(devices.uses.older, uses, devices.use_of)
+        self._scans = Scans(devices.uses.older, uses, devices.uses.use_of)
         self._let_go: dict[str, dict[ResourceId, dict[str, Silence]]] = {}  # by LUN
         self._gone_luns = GoneLuns(devices)
         self._first_seen_s: dict[Sighting, float] = {}  # of the marks that must stand still
@@ -206,7 +206,7 @@ class Vetoes:
         tried = {r.lun for paths in look.media for r in paths[0].resources}
         read = {r.lun for paths in look.media if paths[0].dev in look.read_s for r in paths[0].resources}
         for lun in sorted({r.lun for r in wanted} - read):
-            if lun in tried or not self._devices.on_lun(lun):
+            if lun in tried or not self._devices.catalogue.on_lun(lun):
                 return Denied(
                     Standing.UNKNOWN, f"the disk of {lun} has gone before its marks were read", remedy="try again"
                 )
@@ -235,11 +235,11 @@ class Vetoes:
 
     async def _must_write_here(self, device: Device, objection: Objection) -> None:
         """Raise _Refused unless a use on this node explains a mark with its name. A clone may have that name too."""
-        met = {dev for resource in device.resources for dev in self._devices.meeting(resource)}
+        met = {dev for resource in device.resources for dev in self._devices.catalogue.meeting(resource)}
         finds = self._scans.finds_writer(self._disks, met, left_s() - _KEPT_FOR_ANSWER_S)
         if await during(("a scan of all processes for the use of {}", device.dev), finds):
             return
-        if self._devices.unseen and self._devices.used_uncounted(met):
+        if self._devices.uses.unseen and self._devices.uses.used_uncounted(met):
             objection = replace(objection, remedy=_AFTER_THE_SCAN)
         raise _Refused(device, objection)
 
@@ -386,7 +386,7 @@ class Vetoes:
     def _media(self, wanted: Collection[ResourceId]) -> list[list[Device]]:
         """What to look at: each entry is one medium, by all its paths; what is in use here leaves marks of our own."""
         media: dict[object, list[Device]] = {}
-        met = {dev: self._devices.known[dev].device for r in wanted for dev in self._devices.meeting(r)}
+        met = {dev: self._devices.known[dev].device for r in wanted for dev in self._devices.catalogue.meeting(r)}
         for device in sorted(met.values(), key=lambda d: (len(d.below), d.dev), reverse=True):
             # An error table shows no marks. It must not refuse the refresh of LVM that replaces it.
             if not device.error_table and any(starmap(ResourceId.meets, product(device.resources, wanted))):

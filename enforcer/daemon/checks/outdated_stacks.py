@@ -68,7 +68,7 @@ class OutdatedWatch:
     async def hear_refusal(self, device: Device, blocking: Iterable[HeldLease]) -> None:
         """Go through the leases that were in the way of a device. They may have its sectors under another name."""
         theirs = [held.lease for held in blocking if self._may_have_written(held)]
-        above = (each.dev for each in self._devices.above(device.dev))
+        above = (each.dev for each in self._devices.catalogue.above(device.dev))
         with own_limits():  # the refusal stands without an answer
             await self._hear(theirs, (device.dev, *device.below, *above))
 
@@ -92,7 +92,7 @@ class OutdatedWatch:
         """Mark all that runs on the sectors of these leases. False if something could not be examined."""
         near = {dev: list(theirs) for dev in also}
         async for lease in in_portions(theirs):
-            for dev in self._devices.meeting(lease.resource):
+            for dev in self._devices.catalogue.meeting(lease.resource):
                 near.setdefault(dev, []).append(lease)
         suspects = [dev async for dev in in_portions(near) if self._holder(dev, near[dev]) and self._may_run(dev)]
         listed = {dev for layer in self.review() for dev in layer.running.devices} if suspects else set()
@@ -183,7 +183,7 @@ class OutdatedWatch:
         self._stacks.replace([*(layer for layer in self._stacks if layer not in stopped), *new])
         for layer in (*new, *stopped):
             own = layer.running.devices
-            above = (each.dev for dev in own for each in self._devices.above(dev))
+            above = (each.dev for dev in own for each in self._devices.catalogue.above(dev))
             for known in filter(None, map(self._devices.known.get, {*own, *above, *layer.group_disks})):
                 self._devices.classifier.write(known)
         for number in filter(None, (layer.running.superblock for layer in stopped)):

@@ -117,7 +117,7 @@ class PartitionTables:
                     log.info("%s: the partition table has changed", device.name)
                     # refused while a partition is in use, and by a map: then each part that is wanted is compared
                     await asyncio.to_thread(caches.reread_partitions, self._disks, device.dev)
-                    await self._devices.look_again(lun)
+                    await self._devices.scanner.look_again(lun)
             except (OSError, EnforcerError) as error:
                 if not paths.is_down(error):
                     return _unread(device, error)
@@ -160,7 +160,7 @@ class PartitionTables:
         ``table``: ``TableSeen.whole`` of a moment ago. ``by``: another path, through which the table is read.
         """
         inside = {whole for resource in wanted for whole in resource.wholes()}
-        wholes = {device.dev: device for whole in sorted(inside) for device in self._devices.exactly(whole)}
+        wholes = {device.dev: device for whole in sorted(inside) for device in self._devices.catalogue.exactly(whole)}
         for part in (each for each in wholes.values() if each.below[:1] == (disk.dev,) and not volume_name(each)):
             try:
                 there = await asyncio.to_thread(parttable.in_kernel, self._disks, part.dev)
@@ -205,7 +205,7 @@ class PartitionTables:
 
     def _wholes(self, lun: str) -> list[Device]:
         """What the LUN is read through: its multipath map if it has one, for a path may be a standby or dead."""
-        whole = self._devices.exactly(ResourceId(lun))
+        whole = self._devices.catalogue.exactly(ResourceId(lun))
         maps = [d for d in whole if d.carrier and d.below]
         disks = [d for d in whole if not d.below]
         return maps or [d for d in disks if d.size_bytes] or disks  # an unavailable port tells no size

@@ -157,7 +157,7 @@ class PathChecks:
         return {r.lun for r in known.device.resources} if known is not None else set()
 
     def _paths(self, lun: str) -> list[DiskPath]:
-        disks = (device for device in self._devices.beside_volumes(lun) if not device.below)
+        disks = (device for device in self._devices.catalogue.beside_volumes(lun) if not device.below)
         return [path for disk in disks for path in inquiry.paths_of(self._disks.root, disk.dev)]
 
     async def _of_killed(self, luns: set[str]) -> Denied | None:
@@ -197,7 +197,7 @@ class PathChecks:
             unnamed = await asyncio.to_thread(inquiry.unnamed, path)
             return _Answer(silent="" if unnamed else "it has no name any more")
         if names[0] not in self._names(path):
-            await self._devices.look_at([path.dev])  # a rescan may have told the kernel already
+            await self._devices.scanner.look_at([path.dev])  # a rescan may have told the kernel already
             if names[0] in self._names(path) and before.isdisjoint(self._luns(path)):
                 self._wrong.pop(path, None)
                 return _Answer(silent=f"it is a path of {names[0]} now")
@@ -223,10 +223,10 @@ class PathChecks:
         """Tell whether programs may write through the path under a lease, and a rule enforces."""
         luns, devices = self._luns(path), self._devices
         grips = [grip for r, grip in devices.table.grips.items() if r.lun in luns]
-        used = any(device.in_use for lun in luns for device in devices.on_lun(lun))
+        used = any(device.in_use for lun in luns for device in devices.catalogue.on_lun(lun))
         if not any(used or not grip.stale for grip in grips):  # an older use writes before its lease is usable
             return False
-        rules = [devices.known[device.dev].guarding for lun in luns for device in devices.on_lun(lun)]
+        rules = [devices.known[device.dev].guarding for lun in luns for device in devices.catalogue.on_lun(lun)]
         return not devices.known[path.dev].device.system and any(each.guarded and not each.audit for each in rules)
 
     async def _take_offline(self, path: DiskPath, said: str) -> None:

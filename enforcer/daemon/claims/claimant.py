@@ -86,7 +86,7 @@ class Claimant:
 
     async def inherit(self, lun: str) -> None:
         """Claim a new disk without the store, if this node had it before under a claim. The boot cannot wait."""
-        if not can_be_claimed(lun) or lun in self._devices.seen():
+        if not can_be_claimed(lun) or lun in self._devices.other_nodes.seen():
             return
         if self._is_upgrade and boot_ns() < _BOOT_NS:
             await self._take({lun})
@@ -267,8 +267,8 @@ class Claimant:
         devices = self._devices
         before, devices.other_nodes.claims = devices.other_nodes.claims, claims
         if before is None:
-            await devices.judge_again([dev for dev, x in devices.known.items() if not x.device.system])
+            await devices.classifier.judge_again([dev for dev, x in devices.known.items() if not x.device.system])
         else:
-            await devices.judge_again(
+            await devices.classifier.judge_again(
                 {x: None for lun in claims.differences(before) for x in devices.catalogue.numbers_on(lun)}
             )

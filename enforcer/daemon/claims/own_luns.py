@@ -22,10 +22,12 @@ class OwnLuns:
     async def look(self) -> None:
         """Look again if a device or another node's list has changed."""
         devices = self._devices
-        if (made_of := (devices.changes, devices.catalogue.judgements, devices.seen())) == self._made_of:
+        if (
+            made_of := (devices.catalogue.changes, devices.catalogue.judgements, devices.other_nodes.seen())
+        ) == self._made_of:
             return
         system, enforced, others = set[str](), set[str](), set[str]()
-        seen, other_names = {**devices.seen()}, dict[str, set[str]]()
+        seen, other_names = {**devices.other_nodes.seen()}, dict[str, set[str]]()
         async for known in in_portions(devices.known.values()):
             luns = [each.lun for each in known.device.resources if each not in known.also]
             (enforced if known.guarding.rule and known.guarding.enforced_by else others).update(luns)

@@ -59,7 +59,7 @@ class Signs:
     async def look(self) -> None:
         """Bring ``found`` up to date, unless nothing has changed for a while."""
         now_s = asyncio.get_running_loop().time()
-        made_of = (self._devices.changes, self._cib(), await asyncio.to_thread(self._edits))
+        made_of = (self._devices.catalogue.changes, self._cib(), await asyncio.to_thread(self._edits))
         if made_of == self._made_of and now_s < self._again_s:
             return
         managed = [self._as_found(x) for x in await self._managed() if not x.backing]  # each node has its own replica
@@ -81,7 +81,7 @@ class Signs:
 
         A line proves nothing of a disk with data: a shared one in use may have got the name of a missing one.
         """
-        devices = self._devices.on_lun(lun)
+        devices = self._devices.catalogue.on_lun(lun)
 
         def read() -> frozenset[str]:
             if lun in (found := self._read(devices, ())).remote:

@@ -147,7 +147,7 @@ class Reload:
             disks_wait = self._devices.classifier.keep_uncompared_closed()
             tell_fstypes(policy, self._tables)
             self._tables.configure(unknown_allow=int(policy.defaults.unknown is Implicit.PERMIT))
-            await self._devices.judge_again()
+            await self._devices.classifier.judge_again()
             if disks_wait:
                 await self._read_new_disks()
             self._uncounted.look_again()

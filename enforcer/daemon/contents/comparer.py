@@ -225,7 +225,7 @@ class Comparer:
             finally:
                 self._renamed = set()
             await self._end_waits(noticed)
-            await devices.judge_again(self._with_old_names())
+            await devices.classifier.judge_again(self._with_old_names())
         await self._write_soon()
 
     async def _rename(self, names: dict[str, str], meanwhile: Compared) -> None:
@@ -235,7 +235,7 @@ class Comparer:
         self._devices.content_names = names
         for lun in sorted(self._renamed):
             log.info("%s has %s", lun, f"the name {names[lun]}" if lun in names else "no content name any more")
-            await self._devices.look_at(self._numbers_on(lun))
+            await self._devices.scanner.look_at(self._numbers_on(lun))
 
     def _numbers_on(self, lun: str) -> list[DevNum]:
         """A copy in use has only the content name that it has lost, so the catalogue does not find it by its LUN."""
@@ -246,14 +246,16 @@ class Comparer:
         devices = self._devices
         before, devices.other_nodes.compared = devices.other_nodes.compared, now
         changed = now.differences(before) if before else now.waiting
-        await devices.judge_again({dev: None for lun in changed for dev in devices.catalogue.numbers_on(lun)})
+        await devices.classifier.judge_again(
+            {dev: None for lun in changed for dev in devices.catalogue.numbers_on(lun)}
+        )
 
     async def _end_waits(self, noticed: dict[str, object]) -> None:
         devices, unnoticed = self._devices, self._devices.other_nodes.unnoticed
         over = [lun for lun, token in noticed.items() if unnoticed.get(lun) is token]
         for lun in over:
             del unnoticed[lun]
-        await devices.judge_again({dev: None for lun in over for dev in devices.catalogue.numbers_on(lun)})
+        await devices.classifier.judge_again({dev: None for lun in over for dev in devices.catalogue.numbers_on(lun)})
 
     def _with_old_names(self) -> list[DevNum]:
         """A device keeps the resources with which a use began, and nothing else tells of the end of that use."""
@@ -280,7 +282,7 @@ class Comparer:
 
     async def doubt(self, device: Device) -> Doubt | None:
         """See :class:`Doubts`."""
-        if self._devices.facts(device, "").uncompared:
+        if self._devices.other_nodes.facts(device, "").uncompared:
             await self.refresh()
         for each in self._below(device):
             if not self._store.adopted and await self._lifetimes.inherit(each):  # the boot cannot wait for the store

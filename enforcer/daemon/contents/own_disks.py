@@ -93,7 +93,7 @@ class OwnDisks:
             return
         if self._has_rule(disks[0], has_name) or self._is_removable(disks[0]):
             return  # most LUNs of a large node end here
-        stack = [*disks, *(each for disk in disks for each in self._devices.above(disk.dev))]
+        stack = [*disks, *(each for disk in disks for each in self._devices.catalogue.above(disk.dev))]
         known = [*filter(None, map(self._devices.known.get, (each.dev for each in stack)))]
         is_apart = any((x.device.system and not has_name) or self._has_rule(x.device, has_name) for x in known)
         if is_apart and (has_name or not is_node_only(lun)):
@@ -132,9 +132,9 @@ class OwnDisks:
     def sharers(self, lun: str) -> frozenset[str]:
         """Name the other nodes that have a LUN which is enforced here."""
         devices = self._devices
-        guardings = (devices.known[each.dev].guarding for each in devices.on_lun(lun))
+        guardings = (devices.known[each.dev].guarding for each in devices.catalogue.on_lun(lun))
         is_enforced = any(each.guarded and not each.audit for each in guardings)
-        return devices.seen().get(lun, frozenset()) if is_enforced else frozenset()
+        return devices.other_nodes.seen().get(lun, frozenset()) if is_enforced else frozenset()
 
     def is_used(self, disk: OwnDisk) -> bool:
         """Tell whether something may write to it. An idle volume does not, but a thin pool or a mirror does."""
@@ -148,7 +148,7 @@ class OwnDisks:
         return None if None in counts else sum(filter(None, counts))
 
     def _is_mapped(self, device: Device) -> bool:
-        above = {each.dev: each for each in self._devices.above(device.dev)}
+        above = {each.dev: each for each in self._devices.catalogue.above(device.dev)}
         return any(each.name.startswith("dm-") and above.keys().isdisjoint(each.below) for each in above.values())
 
     async def read(self, disk: OwnDisk) -> Fingerprint:

@@ -6,8 +6,8 @@ There may be thousands of devices. So those of one LUN are found without a look 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import NamedTuple, Protocol
+from collections.abc import Callable, Iterable, Iterator
+from typing import NamedTuple
 
 from enforcer.daemon.devices.known import Known
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
@@ -21,30 +21,6 @@ class Kind(NamedTuple):
     rule: str
     audit: bool
     attached_by: str
-
-
-class KnownDevices(Protocol):
-    """Read-only view of the catalogue. ``Devices`` offers it too, because released classes take that."""
-
-    @property
-    def known(self) -> Mapping[DevNum, Known]: ...
-
-    @property
-    def changes(self) -> int: ...
-
-    def on_lun(self, lun: str) -> list[Device]: ...
-
-    def beside_volumes(self, lun: str) -> list[Device]: ...
-
-    def watched(self, lun: str) -> bool: ...
-
-    def exactly(self, resource: ResourceId) -> list[Device]: ...
-
-    def of_system(self) -> list[Device]: ...
-
-    def above(self, dev: DevNum) -> list[Device]: ...
-
-    def meeting(self, resource: ResourceId) -> list[DevNum]: ...
 
 
 class Catalogue:

@@ -85,6 +85,11 @@ class DeviceUses:
             return True  # the kernel cannot be asked
         return any(self.older.state(dev) in (State.UNKNOWN, State.SEEN) for dev in devices)
 
+    def forget_ended_uses(self, devices: Iterable[DevNum]) -> None:
+        """Drop the note of each use whose device is closed by now, as each question to the record does."""
+        for dev in tuple(devices):
+            self.older.state(dev)
+
     def lost(self) -> list[DevNum]:
         """Devices whose LUN nobody can tell, and which may be what a lease from before this daemon is for.
 

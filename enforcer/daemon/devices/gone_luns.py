@@ -24,6 +24,10 @@ class GoneLuns:
         if time.monotonic() < self._due_s:
             return set()
         self._due_s = time.monotonic() + GONE_S
-        absent = {lun for lun in luns if not self._devices.on_lun(lun) and lun not in self._devices.seen()}
+        absent = {
+            lun
+            for lun in luns
+            if not self._devices.catalogue.on_lun(lun) and lun not in self._devices.other_nodes.seen()
+        }
         gone, self._absent = absent & self._absent, absent - self._absent
         return gone

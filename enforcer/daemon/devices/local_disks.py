@@ -19,7 +19,7 @@ import os
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.guard.guard_table import GuardTable
 from enforcer.kernel import abi
 from enforcer.kernel.events import KernelEvent
@@ -41,7 +41,7 @@ _NEWS = frozenset({_Kind.USE_BEGIN, _Kind.USE_END, _Kind.DEVICE_ADDED, _Kind.DEV
 class LocalDisks:
     """Keeps the tables ``locals`` and ``local_names`` for the devices that the guard's table calls local."""
 
-    def __init__(self, table: GuardTable, devices: KnownDevices, tables: Tables, disks: DiskAccess) -> None:
+    def __init__(self, table: GuardTable, devices: Catalogue, tables: Tables, disks: DiskAccess) -> None:
         self._table = table
         self._devices = devices
         self._tables = tables

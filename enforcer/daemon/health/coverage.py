@@ -49,7 +49,7 @@ class Coverage:
         """``listed``: the parts and system disks that other nodes name in their states."""
         devices = self._devices
         policy = self._policy.now
-        seen = None if devices.seen_unknown() else devices.seen()
+        seen = None if devices.other_nodes.seen_unknown() else devices.other_nodes.seen()
         made_of = (devices.catalogue.changes, devices.catalogue.judgements, policy.generation, seen or seen is None)
         if (made_of, listed) == self._made_of:
             return self._covered

@@ -19,7 +19,7 @@ class Unreserved:
 
     def findings(self) -> list[Finding]:
         devices = self._devices
-        made_of = devices.catalogue.changes, devices.catalogue.judgements, devices.seen()
+        made_of = devices.catalogue.changes, devices.catalogue.judgements, devices.other_nodes.seen()
         if not self._reserved.none and made_of != self._made_of:
             said = "is leased, but reservation in [lost] does not name it, so no node can evict its dead holder"
             self._found = [finding("lun-not-reserved", lun, f"{lun} {said}") for lun in sorted(self._missed())]

@@ -101,7 +101,7 @@ class CibWatch:
         paths = {path for each in resources for path in each.devices}
 
         def look() -> tuple[WithoutRule, dict[str, Device], list[Device]]:
-            disks = WithoutRule(policy, known, alone=self._devices.alone)
+            disks = WithoutRule(policy, known, alone=self._devices.other_nodes.alone)
             sites = {path: self._locate(path) for path in paths}
             found = {path: known[site.dev].own for path, site in sites.items() if site and site.dev in known}
             return disks, found, to_read(disks) if needs_labels(resources, found) else []

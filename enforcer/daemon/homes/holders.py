@@ -16,7 +16,7 @@ from enforcer.boot.hold.listing import dashed
 from enforcer.boot.hold.survey import as_device
 from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.control.server import Answer
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.known import Known
 from enforcer.daemon.fencing.blockers import InTheWay
 from enforcer.daemon.homes.managers import Undecided, of_ha_guests
@@ -45,7 +45,7 @@ class Holders:
     def __init__(
         self,
         client: LeaseClient,
-        devices: KnownDevices,
+        devices: Catalogue,
         policy: CurrentPolicy,
         groups: Groups,
         maps: VolumeMaps,

@@ -16,7 +16,7 @@ from enforcer.boot.hold.listing import Listing, dashed
 from enforcer.boot.hold.md_settings import digits
 from enforcer.boot.hold.members import Kind, Metadata
 from enforcer.boot.hold.survey import Stack, Survey
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.model.disks import volumes
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.storage.identity import names
@@ -51,7 +51,7 @@ class HeldStack:
         """Tell whether the lease of a resource is for a use of this stack, or of its disks."""
         return not volumes.is_change(resource) and any(map(resource.meets, self.resources))
 
-    def running(self, devices: KnownDevices, root: Path) -> list[Device]:
+    def running(self, devices: Catalogue, root: Path) -> list[Device]:
         """List its devices and all that lie on them, if it runs here."""
         above = {each.dev: each for dev in self.members for each in devices.above(dev)}
         if self.kind is Kind.BCACHE:  # no device lies on a cache

@@ -67,9 +67,9 @@ class Tracker:
 
     def running(self) -> dict[str, list[Device]]:
         """Return the devices of each stack that runs here."""
-        if self._running[0] != self._devices.changes:
-            found = ((key, stack.running(self._devices, self._root)) for key, stack in self.stacks.items())
-            self._running = self._devices.changes, {key: devices for key, devices in found if devices}
+        if self._running[0] != self._devices.catalogue.changes:
+            found = ((key, stack.running(self._devices.catalogue, self._root)) for key, stack in self.stacks.items())
+            self._running = self._devices.catalogue.changes, {key: devices for key, devices in found if devices}
         return self._running[1]
 
     def change(self, key: str, home: Home | None) -> None:

@@ -38,8 +38,8 @@ class DiskNaming:
                     await self._new.wait()
             self._new.clear()
             try:
-                await asyncio.to_thread(self._devices.learn_names)
-                await self._devices.apply_names()
+                await asyncio.to_thread(self._devices.scanner.learn_names)
+                await self._devices.scanner.apply_names()
             except Exception:
                 log.exception("cannot read the names of disks; retrying")
 

@@ -80,11 +80,11 @@ class Hotplug:
         if self._everything:
             self._everything = False
             self._due.clear()
-            await self._devices.look_again()
+            await self._devices.scanner.look_again()
             self.looked_at(self._devices.known)
         while due := list(islice((dev for dev in self._due if dev not in self._devices.new_maps), TOGETHER)):
             some = {dev: self._due.pop(dev) for dev in due}
-            await self._devices.look_at([dev for dev in some if self._needs_look(dev)])
+            await self._devices.scanner.look_at([dev for dev in some if self._needs_look(dev)])
             self.looked_at(some)
             for dev in (dev for dev, added in some.items() if added):
                 known = self._devices.known.get(dev)  # of a new disk, or to make this part
@@ -114,6 +114,6 @@ class Hotplug:
                 self._due.pop(event.dev, None)
                 self._heard_at.pop(event.dev, None)
                 self._partitions.forget(event.dev)
-                self._devices.forget(event.dev)
+                self._devices.classifier.forget(event.dev)
             elif event.media_or_table_changed:
                 self.look_soon(event.dev, added=event.action == "add")

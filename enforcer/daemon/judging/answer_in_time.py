@@ -13,7 +13,7 @@ import logging
 from collections.abc import Callable
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.known import Known
 from enforcer.daemon.pools.judge import PoolJudge
 from enforcer.daemon.prepare.preparation import Preparation
@@ -42,7 +42,7 @@ class AnswerInTime:
         judge: Judge | PoolJudge,
         preparation: Preparation,
         policy: CurrentPolicy,
-        devices: KnownDevices,
+        devices: Catalogue,
         store_name: str,
         leased: Callable[[Device], bool] = lambda _: False,
     ) -> None:

@@ -92,10 +92,10 @@ class PassedMounts:
         verdict = Verdict(Effect.PERMIT, 0, Source.GUARD, reason, generation=policy.generation, store=self._store_name)
         if intent.device is None:
             return verdict
-        facts = self._devices.facts(intent.device, intent.device.problem)
+        facts = self._devices.other_nodes.facts(intent.device, intent.device.problem)
         decision = decide(policy, intent, facts)
         if decision.action is not PolicyVerdict.PERMIT:
             return verdict
         seen = ((intent.device, facts.seen_by),)
-        judged = Judged(spelling(decision.action), str(decision.mode), seen, alone=self._devices.alone)
+        judged = Judged(spelling(decision.action), str(decision.mode), seen, alone=self._devices.other_nodes.alone)
         return replace(verdict, reason=decision.reason, rule=decision.rule, default=decision.default, judged=judged)

@@ -197,7 +197,7 @@ class Reactions:
                 rule=known.guarding.rule,
                 default=known.guarding.default,
                 blocking=blocking,
-                judged=Judged("lease", "audit" if would else "enforce", seen, alone=self._devices.alone),
+                judged=Judged("lease", "audit" if would else "enforce", seen, alone=self._devices.other_nodes.alone),
                 remedy=remedy if fail_mode else _remedy(event.state, blocking, intent),
             )
         if for_pool and not fail_mode and not blocking:

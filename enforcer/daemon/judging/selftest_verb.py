@@ -33,8 +33,8 @@ class SelftestVerb:
         dev = DevNum(major, minor) if type(major) is int and type(minor) is int else None
         if dev is None or not self._devices.table.scratch.treat(dev, effect):
             raise UsageError("that is no scratch device of the self-test", hint="enforcer selftest")
-        await self._devices.find([dev])
-        await self._devices.judge_again([dev])
+        await self._devices.scanner.find([dev])
+        await self._devices.classifier.judge_again([dev])
         return {"log_dir": self._paths.log_dir, "pins": self._paths.bpffs}
 
     def hear(self, event: KernelEvent) -> None:

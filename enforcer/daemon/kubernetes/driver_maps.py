@@ -65,6 +65,6 @@ class DriverMaps:
         known = self._devices.known.get(dev)
         if known is None or not known.guarding.guarded or known.device.resources != disk.resources:
             return False
-        stack = (known.device, *self._devices.above(dev))
+        stack = (known.device, *self._devices.catalogue.above(dev))
         used = (each for each in stack if each.in_use or self._leases.uses.seems_used(each.dev))
         return all(map(self._leases.covered, used))

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Mapping
 
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.kubernetes.pod_stage import Find
 from enforcer.daemon.leases.leases import Leases
 from enforcer.model.disks.resource import ResourceId
@@ -30,7 +30,7 @@ Note = Callable[[Collection[ResourceId], Mapping[str, str]], Awaitable[None]]
 class PodNotes:
     """It asks the API server only when the kubelet's mounts of a leased device, or its lease, have changed."""
 
-    def __init__(self, find: Find, note: Note, devices: KnownDevices, leases: Leases, disks: DiskAccess) -> None:
+    def __init__(self, find: Find, note: Note, devices: Catalogue, leases: Leases, disks: DiskAccess) -> None:
         self._find, self._note, self._devices, self._leases, self._disks = find, note, devices, leases, disks
         self._done: dict[ResourceId, tuple[object, float]] = {}  # what was looked at, and until when that holds (ns)
         self._keepers: dict[tuple[ResourceId, int], str] = {}  # what was noted in the lease with this token

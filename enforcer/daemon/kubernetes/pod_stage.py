@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.leases.grant.sharing import Want, want_in_use
 from enforcer.daemon.leases.leases import PERMIT_NS
 from enforcer.daemon.requests.request import GO_ON, Request
@@ -37,7 +37,7 @@ _KUBELETS = ("kubelet", "kubelite", "k3s")  # how their process names begin
 class PodStage:
     """``find(paths)``: the workload behind paths of the kubelet. It may raise TimeoutError."""
 
-    def __init__(self, find: Find, devices: KnownDevices, flags: LentFlags, disks: DiskAccess) -> None:
+    def __init__(self, find: Find, devices: Catalogue, flags: LentFlags, disks: DiskAccess) -> None:
         self._find, self._devices, self._flags, self._disks = find, devices, flags, disks
 
     async def recognise(self, request: Request) -> Verdict | None:

@@ -22,7 +22,7 @@ from dataclasses import replace
 from functools import partial
 
 from enforcer.daemon.base.ticks import tick
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.requests.request import GO_ON, Request
 from enforcer.model.deadlines import ROUND_S
@@ -45,9 +45,7 @@ _LAST_STAGES_S = 2.0  # of the caller's time is kept for what follows
 class SharedWriters:
     """Asks for this node's new pods, and answers for those that it has."""
 
-    def __init__(
-        self, pods: Pods, questions: Questions, devices: KnownDevices, leases: Leases, disks: DiskAccess
-    ) -> None:
+    def __init__(self, pods: Pods, questions: Questions, devices: Catalogue, leases: Leases, disks: DiskAccess) -> None:
         self._pods = pods
         self._questions = questions
         self._devices = devices

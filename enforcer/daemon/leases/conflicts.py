@@ -18,7 +18,7 @@ import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple
 
-from enforcer.daemon.devices.guard.lease_entries import HeldDevices
+from enforcer.daemon.devices.guard.lease_entries import LeaseEntries
 from enforcer.daemon.devices.peers.stack_names import StackNames, by_stack, disk_of
 from enforcer.model.disks.pools import is_pool
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
@@ -41,7 +41,7 @@ class Conflicts:
     def __init__(
         self,
         board: Board,
-        devices: HeldDevices,
+        devices: LeaseEntries,
         me: Holder,
         notice: Callable[[str, str], None],
         *,

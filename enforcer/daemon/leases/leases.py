@@ -79,7 +79,7 @@ class Leases:
         self._ledger = ledger = Ledger(client.store, devices, reservations, Turns(lambda: boot_ns()), tell, is_stopped)
         self._held, self._others, self._turns = ledger.held, ledger.others, ledger.turns
         self.readers = Readers(devices, uses, disks)
-        self._sharing = Sharing(self._held, devices, uses, self.readers)
+        self._sharing = Sharing(self._held, devices.entries, uses, self.readers)
         self.kept = KeptLeases(self._held)
         self.waivers = Waivers(ledger, client.session, disks)
         self.want_in_use: Callable[[Device], Awaitable[Want]] = want_in_use  # the mode for a use without a lease
@@ -89,7 +89,7 @@ class Leases:
         self._freshness = Freshness(devices, uses, self._partitions, disks)
         self._vetoes = Vetoes(client.store, devices, uses, client.me.node, disks)
         self._vacancy = Vacancy(devices, uses, disks)
-        self._scans = Scans(devices.uses.older, uses, devices.use_of)
+        self._scans = Scans(devices.uses.older, uses, devices.uses.use_of)
         self.gone = self._vacancy.gone
         self.cleans = self._vetoes.cleans
         self._releases = Releases(ledger, uses, self._partitions, self._vacancy, self.cleans)
@@ -180,7 +180,7 @@ class Leases:
     def doubt(self) -> str:
         """Say why this node cannot name all that it uses; "" if it can."""
         lost = self._vacancy.lost()
-        return lost.why if lost else "a scan of all processes has not ended" if self._devices.unseen else ""
+        return lost.why if lost else "a scan of all processes has not ended" if self._devices.uses.unseen else ""
 
     def holds_part(self, disk: Device, number: int) -> bool:
         """True if the lease of this partition is here. It would cover a new partition of that number at once."""

@@ -65,5 +65,5 @@ class Ledger:
             for lun in luns
         }
         grips = {r: held[r].grip if r in held else None for r in changed}
-        self.devices.set_grips(grips | {r: replace(held[r].grip, stale=True) for r in unpromised}, others)
+        self.devices.entries.set_grips(grips | {r: replace(held[r].grip, stale=True) for r in unpromised}, others)
         held.changed, self.others.changed = set(unpromised), set()

@@ -27,7 +27,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
 
 from enforcer.daemon.base.ticks import tick
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.guard.grips import Hold, most_specific
 from enforcer.daemon.devices.known import Known
 from enforcer.daemon.leases.holdings import Held
@@ -71,7 +71,7 @@ class Promises:
 
     def __init__(
         self,
-        devices: KnownDevices,
+        devices: Catalogue,
         run_dir: Path,
         *,
         store: StoreState,

@@ -57,7 +57,7 @@ class RawUsers:
 
     async def stop(self, lun: str, used: list[DevNum], shut_down: set[DevNum]) -> None:
         """Cut a LUN off, unless all its uses are filesystems that have been shut down. Raises nothing."""
-        devices = self._devices.on_lun(lun)
+        devices = self._devices.catalogue.on_lun(lun)
         under_maps = {dev for each in devices if each.name.startswith("dm-") for dev in each.below}
         opened = self._opened()
         if all(dev in shut_down | under_maps and dev not in opened for dev in used):
@@ -91,11 +91,13 @@ class RawUsers:
         return not await _attempt(self._make_read_only, device.resources[0].lun, device)
 
     def _is_nvme(self, lun: str) -> bool:
-        return any(nvme_sysfs.is_namespace(path.name) for path in LunPorts(lun, self._devices, self._disks).paths())
+        return any(
+            nvme_sysfs.is_namespace(path.name) for path in LunPorts(lun, self._devices.catalogue, self._disks).paths()
+        )
 
     def _ways(self, lun: str) -> list[Device]:
         """The paths of a map stay, unless a program has opened them: the daemon needs them to leave the LUN."""
-        ports = LunPorts(lun, self._devices, self._disks)
+        ports = LunPorts(lun, self._devices.catalogue, self._disks)
         opened = self._opened() if ports.maps() else ()  # it reads all uses of the node
         return [*ports.maps(), *(path for path in ports.paths() if not ports.maps() or path.dev in opened)]
 

@@ -79,7 +79,9 @@ class UnleasedWriters:
         for device in guarded:
             if any(map(explained.meet, device.resources)) or self._is_known_use(device):
                 continue
-            above = (each.dev for each in self._devices.above(device.dev))  # their writes count for this one too
+            above = (
+                each.dev for each in self._devices.catalogue.above(device.dev)
+            )  # their writes count for this one too
             if all(dev not in written and self._stayed_guarded(dev) for dev in above):
                 self._found(device)
 
@@ -93,14 +95,14 @@ class UnleasedWriters:
         return all(each.guarding.guarded and not each.guarding.audit for each in lately)
 
     def _is_known_use(self, device: Device) -> bool:
-        return any(self._devices.uses.in_use(each.dev) for each in (device, *self._devices.above(device.dev)))
+        return any(self._devices.uses.in_use(each.dev) for each in (device, *self._devices.catalogue.above(device.dev)))
 
     def _found(self, device: Device) -> None:
         if self._older.is_open_for_itself(device.dev):  # under a map, its count of openers would never end the use
             log.critical("%s is written to without a lease", device.name)
             self._disks.written.add(device.dev)
             used = Usage(written=True)
-            self._devices.note_use(device.dev, used)
+            self._devices.classifier.note_use(device.dev, used)
         self._older.suspect(device.dev, written=True)
         self._uncounted.look_again()
 

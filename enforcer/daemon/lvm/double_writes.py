@@ -11,7 +11,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Iterable, Mapping, Sequence
 
-from enforcer.daemon.devices.guard.lease_entries import HeldDevices
+from enforcer.daemon.devices.guard.lease_entries import LeaseEntries
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.leases.wishes import FOR, Wishes
 from enforcer.daemon.lvm.handovers import partners
@@ -26,7 +26,7 @@ WROTE = "wrote"  # a fact of the heir's message: the token of its lease
 class DoubleWrites:
     """Hears each look at all leases of the store, on both sides of a hand-over."""
 
-    def __init__(self, me: Holder, devices: HeldDevices, leases: Leases, wishes: Wishes, counts: WriteCounts) -> None:
+    def __init__(self, me: Holder, devices: LeaseEntries, leases: Leases, wishes: Wishes, counts: WriteCounts) -> None:
         self._me, self._devices, self._leases, self._wishes, self._counts = me, devices, leases, wishes, counts
         self._before: dict[ResourceId, dict[DevNum, int]] = {}  # the counts from which on writes matter
         self._messages: set[str] = set()  # of this node, by their names among the wishes

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache, partial
 
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.model.request_clock import own_limits
 from enforcer.storage.commands.not_now import until_ready
@@ -66,7 +66,7 @@ class Groups:
 
     def __init__(
         self,
-        devices: KnownDevices,
+        devices: Catalogue,
         disks: DiskAccess,
         are_copies: Callable[[Collection[ResourceId]], bool] = lambda _: False,
     ) -> None:

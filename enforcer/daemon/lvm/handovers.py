@@ -210,7 +210,7 @@ class Handovers:
                 await self._leases.restate([resource], partial(_with, None))
 
     def _of(self, resources: Collection[ResourceId], writers: dict[DevNum, set[int]]) -> set[int]:
-        return {pid for r in resources for dev in self._devices.counted_for(r) for pid in writers.get(dev, ())}
+        return {pid for r in resources for dev in self._devices.entries.counted_for(r) for pid in writers.get(dev, ())}
 
     def _may_be_written(self, resource: ResourceId) -> bool:
         """Tell whether there may be something to hand over. A lease without a writer is released instead."""
@@ -220,8 +220,8 @@ class Handovers:
 
     def _counted(self, resources: Collection[ResourceId]) -> bool:
         """False if a use of these may have begun before the kernel counted."""
-        devices = [dev for r in resources for dev in self._devices.counted_for(r)]
-        return not self._devices.used_uncounted(devices)
+        devices = [dev for r in resources for dev in self._devices.entries.counted_for(r)]
+        return not self._devices.uses.used_uncounted(devices)
 
     async def _writers(self, resources: Collection[ResourceId]) -> dict[DevNum, set[int]]:
         """Of these resources all; of others at least the counted ones. Raises TimeoutError."""
@@ -230,7 +230,7 @@ class Handovers:
         found = self._leases.uses.writers()
         for dev, used in scanned.items():
             found.setdefault(dev, set()).update(writer.pid for writer in used.writers)
-            mapped = used.holders and not await asyncio.to_thread(self._devices.carries, dev)  # a path is no use
+            mapped = used.holders and not await asyncio.to_thread(self._devices.uses.carries, dev)  # a path is no use
             if used.mounted_at or used.swap or mapped or used.export or used.claimed or used.written:
                 found[dev].add(KERNEL)
         return found

@@ -142,13 +142,13 @@ class IdleMaps:
                 self._left[dev] = Left(behind, outcome is _Outcome.OPEN), boot_ns() + _AGAIN_S[outcome] * 1e9
 
     def _is_used(self, dev: DevNum) -> bool:
-        return self._leases.uses.seems_used(dev) or self._devices.used_uncounted([dev])
+        return self._leases.uses.seems_used(dev) or self._devices.uses.used_uncounted([dev])
 
     def _is_wanted(self, dev: DevNum) -> bool:
         """Tell whether a map is in use, or about to be. A mount that has its permit is not counted yet."""
         known = self._devices.known.get(dev)
         leased = known is None or any(self._leases.of(w) for r in known.device.resources for w in r.wholes())
-        return leased or self._leases.uses.busy(dev) or self._devices.used_uncounted([dev])
+        return leased or self._leases.uses.busy(dev) or self._devices.uses.used_uncounted([dev])
 
     async def _follow(self, dev: DevNum, *, for_use: bool) -> _Outcome:
         """Give one map the table that it should have. The group is read after the map, so it is not the older one."""
@@ -215,7 +215,11 @@ class IdleMaps:
     async def _targets(self, volume: Volume, seen: Seen) -> tuple[DmTarget, ...]:
         """Build the table of a plain volume. There is none if one of its disks may be the wrong one."""
         disks = {dev: uuid for dev, uuid in seen.disks.items() if uuid in volume.disks()}
-        unmapped = {dev: uuid for dev, uuid in disks.items() if not any(map(lies_on_volumes, self._devices.above(dev)))}
+        unmapped = {
+            dev: uuid
+            for dev, uuid in disks.items()
+            if not any(map(lies_on_volumes, self._devices.catalogue.above(dev)))
+        }
         if unmapped and (doubt := await self._doubt(unmapped)):
             log.warning("the map of %s/%s is not reloaded, because %s", seen.states[0].name, volume.name, doubt)
             return ()
@@ -226,7 +230,9 @@ class IdleMaps:
         if not await self._groups.are_unique(disks):
             return "two LUNs have the UUID of one of its disks"
         for dev in disks:  # with its metadata at the end or elsewhere, a driver's device begins like the disk below
-            if upper := [each for each in self._devices.above(dev) if each.start is None and not volume_name(each)]:
+            if upper := [
+                each for each in self._devices.catalogue.above(dev) if each.start is None and not volume_name(each)
+            ]:
                 return f"{dev} lies below {upper[0].name}"
             try:
                 if await self._disks.ask(METADATA, dev, partial(is_below_drbd, self._disks, dev)):
@@ -255,7 +261,7 @@ class IdleMaps:
         async def switch() -> _Outcome:
             try:
                 if below:
-                    self._devices.expect(_NO_REQUEST, Load.of(table, below, {}).coming)
+                    self._devices.classifier.expect(_NO_REQUEST, Load.of(table, below, {}).coming)
                 if self._is_used(dev) if for_use else self._is_wanted(dev):
                     return _Outcome.BUSY
                 outcome = await asyncio.to_thread(self._replace, found, table, group, beside_readers=beside_readers)
@@ -263,10 +269,10 @@ class IdleMaps:
                     self._last_reload[dev] = self.reloads = self.reloads + 1
                     self._left.pop(dev, None)
                 if outcome is not _Outcome.BUSY:  # a failure may have left a loaded table
-                    await self._devices.look_at([dev])
+                    await self._devices.scanner.look_at([dev])
                 return outcome
             finally:
-                self._devices.arrived(_NO_REQUEST, dev)
+                self._devices.classifier.arrived(_NO_REQUEST, dev)
                 del self._switching[dev]
 
         task = self._switching[dev] = asyncio.create_task(switch())

@@ -8,7 +8,7 @@ import os
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.lvm.groups import MOST_BYTES, Groups, Seen
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
@@ -48,7 +48,7 @@ class Need:
 class Needs:
     """Raises OSError if the disk cannot be read, EnforcerError if the store cannot."""
 
-    def __init__(self, client: LeaseClient, devices: KnownDevices, groups: Groups) -> None:
+    def __init__(self, client: LeaseClient, devices: Catalogue, groups: Groups) -> None:
         self._client, self._devices, self._groups = client, devices, groups
 
     async def of(self, command: Command, disk: Device, tid: int) -> Need:

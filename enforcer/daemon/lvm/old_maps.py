@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from enforcer.daemon.base.portions import in_portions
 from enforcer.daemon.checks.grant_reads import GrantReads
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.guard.volume_loads import VolumeTable
 from enforcer.daemon.devices.known import Known
 from enforcer.daemon.lvm.comparison import fits, is_behind
@@ -62,7 +62,7 @@ class OldMaps:
 
     def __init__(
         self,
-        devices: KnownDevices,
+        devices: Catalogue,
         maps: VolumeMaps,
         groups: Groups,
         uses: Uses,

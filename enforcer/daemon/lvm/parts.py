@@ -34,17 +34,17 @@ class VolumeParts:
         on_groups: Callable[[Iterable[Seen]], None] = lambda _: None,
     ) -> None:
         self.devices, self.leases, self.maps = devices, leases, maps
-        self.groups = Groups(devices, maps.disks, devices.copies.cover)
+        self.groups = Groups(devices.catalogue, maps.disks, devices.copies.cover)
         self.wishes = Wishes(client)
         self.upkeep = Upkeep(devices, leases)
-        self.old_maps = OldMaps(devices, maps, self.groups, leases.uses, notice, on_groups)
+        self.old_maps = OldMaps(devices.catalogue, maps, self.groups, leases.uses, notice, on_groups)
         self.idle_maps = IdleMaps(devices, leases, maps.disks, self.groups, self.old_maps)
-        self.needs = Needs(client, devices, self.groups)
-        self.double_writes = DoubleWrites(client.me, devices, leases, self.wishes, WriteCounts(maps.disks.root))
+        self.needs = Needs(client, devices.catalogue, self.groups)
+        self.double_writes = DoubleWrites(client.me, devices.entries, leases, self.wishes, WriteCounts(maps.disks.root))
 
     def reserved(self, resource: ResourceId) -> bool:
         """True if the settings want whoever leases this to reserve it at the storage, under any of its names."""
-        devices = self.devices.exactly(resource)
+        devices = self.devices.catalogue.exactly(resource)
         known = {resource, *(r for device in devices for r in (*device.resources, *device.former))}
         names = {r.lun for r in known if not r.path}.union(*map(further_names, devices))
         return any(map(self.maps.reserved, names))

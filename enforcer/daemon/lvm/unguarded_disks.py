@@ -31,14 +31,16 @@ class UnguardedDisks:
 
     def status(self) -> dict[str, object]:
         """Return the section of ``status``."""
-        found = [] if self._devices.alone else [each for seen in self._groups for each in self._of_group(seen)]
+        found = (
+            [] if self._devices.other_nodes.alone else [each for seen in self._groups for each in self._of_group(seen)]
+        )
         return {"unguarded_group_disks": found} if found else {}
 
     def _of_group(self, seen: Seen) -> Iterator[dict[str, str]]:
         group = seen.states[0]
         members = [dev for dev, uuid in seen.disks.items() if uuid in group.disks]
         unnamed = [known.own for known in map(self._devices.known.get, members) if known and _is_forgotten(known)]
-        above = (self._devices.known[upper.dev] for dev in members for upper in self._devices.above(dev))
+        above = (self._devices.known[upper.dev] for dev in members for upper in self._devices.catalogue.above(dev))
         if unnamed and (rule := next(filter(None, map(self._rule_of_volume, above)), "")):
             for disk in unnamed:
                 yield {"group": group.name, "disk": str(disk.resources[0]), "device": disk.name, "rule": rule}

@@ -50,11 +50,11 @@ class Upkeep:
         while not there:
             await asyncio.sleep(pause_s)
             pause_s, ended = min(2 * pause_s, 5.0), running(pid) is None
-            await self._devices.look_at([coming.dev])
+            await self._devices.scanner.look_at([coming.dev])
             known = self._devices.known.get(coming.dev)
             now = dict(known.found.extents) if known is not None and known.found is not None else {}
             there = ended or all(within(extents, now.get(r, ())) for r, extents in coming.extents)
-        self._devices.arrived(permit, coming.dev)
+        self._devices.classifier.arrived(permit, coming.dev)
         self._leases.permit_over(permit)
 
     async def run(self) -> None:
@@ -64,14 +64,17 @@ class Upkeep:
         self._leases.on_restated(changed.set)
         try:
             while True:
-                if done == (self._devices.changes, self._leases.restated) and not self._devices.unsettled:
+                if (
+                    done == (self._devices.catalogue.changes, self._leases.restated)
+                    and not self._devices.catalogue.unsettled
+                ):
                     changed.clear()
                     await changed.wait()
                 await tick(EVERY_S)
                 try:
-                    unsettled, self._devices.unsettled = self._devices.unsettled, set()
-                    await self._devices.look_at(unsettled)
-                    changes = self._devices.changes, self._leases.restated
+                    unsettled, self._devices.catalogue.unsettled = self._devices.catalogue.unsettled, set()
+                    await self._devices.scanner.look_at(unsettled)
+                    changes = self._devices.catalogue.changes, self._leases.restated
                     if changes != done and await self._fit_all():
                         done = changes
                 except Exception:
@@ -101,7 +104,7 @@ class Upkeep:
             for dev in self._devices.catalogue.numbers_of(lease.resource):
                 if (lease.resource, lease.extents) in self._devices.known[dev].device.extents:
                     return None  # its map still has all its sectors
-        devices = [self._devices.known[dev].device for dev in self._devices.meeting(lease.resource)]
+        devices = [self._devices.known[dev].device for dev in self._devices.catalogue.meeting(lease.resource)]
         needed = union(*(there for d in devices for r, there in d.extents if lease.resource in r.wholes()))
         if not needed or held.permits or lease.handover or any(device.problem for device in devices):
             return None

@@ -96,9 +96,15 @@ class VolumeChanges:
     def _may_take_whole(self, need: Need) -> bool:
         """True if the whole disks cover all that the command needs, and no map that nobody has compared."""
         devices = self._parts.devices
-        if devices.alone or not need.complete or any(around(around(each)) not in need.disks for each in need.volumes):
+        if (
+            devices.other_nodes.alone
+            or not need.complete
+            or any(around(around(each)) not in need.disks for each in need.volumes)
+        ):
             return False
-        return not any(is_volume(x) for disk in need.disks for each in devices.on_lun(disk.lun) for x in each.resources)
+        return not any(
+            is_volume(x) for disk in need.disks for each in devices.catalogue.on_lun(disk.lun) for x in each.resources
+        )
 
     async def _lease_for_start(self, request: Request, disk: Device, need: Need, agent: int) -> Verdict:
         """Take the whole disks. They stay with the agent, whose next command loads the tables."""

@@ -74,12 +74,12 @@ class VolumeTables:
             if asks:
                 parts.devices.new_maps.add(dev, request.entry.tgid)
             return unused  # its first table: whoever opens it is judged
-        if load.passive and parts.devices.stays_unguarded(load.coming):
+        if load.passive and parts.devices.classifier.stays_unguarded(load.coming):
             return request.permit(Source.POLICY, "the volume is not guarded")
         try:
             if load.passive and not self._in_use(dev):
                 # The guard's entry first, then the count once more: an open at this moment meets one of the two.
-                parts.devices.expect(request.permit_number, load.coming)
+                parts.devices.classifier.expect(request.permit_number, load.coming)
                 if not self._in_use(dev):
                     return unused
             return await self._lease(request, load)
@@ -109,7 +109,7 @@ class VolumeTables:
         return known is not None and any(is_volume(r) and self._parts.leases.of(r) for r in known.device.resources)
 
     def _in_use(self, dev: DevNum) -> bool:
-        return self._parts.leases.uses.busy(dev) or self._parts.devices.used_uncounted([dev])
+        return self._parts.leases.uses.busy(dev) or self._parts.devices.uses.used_uncounted([dev])
 
     async def _lease(self, request: Request, load: Load) -> Verdict:
         parts = self._parts
@@ -125,5 +125,5 @@ class VolumeTables:
             return verdict
         if denied := await parts.old_maps.against_table(load.table):  # another node may have changed it meanwhile
             return vetoed(request, denied)
-        parts.devices.expect(request.permit_number, load.coming)
+        parts.devices.classifier.expect(request.permit_number, load.coming)
         return verdict

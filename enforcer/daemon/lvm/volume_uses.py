@@ -196,7 +196,9 @@ class VolumeUses:
         first, token = self._heirs.get(resource, (pid, 0))
         if first != pid and ((token == source.token and not caller.incoming) or running(first) == caller.comm):
             return False
-        if any(map(self._parts.leases.uses.seems_used, (device.dev, *self._parts.devices.counted_for(resource)))):
+        if any(
+            map(self._parts.leases.uses.seems_used, (device.dev, *self._parts.devices.entries.counted_for(resource)))
+        ):
             return False
         self._heirs[resource] = pid, source.token
         return True

@@ -130,7 +130,7 @@ class Mounts:
         self._before = self._before or {}
         there = {str(block.dev): block for block in self._blocks.all()}
         for dev, mount in list(self._before.items()):
-            if not self._devices.unseen and (dev not in there or not _is(mount, there[dev])):
+            if not self._devices.uses.unseen and (dev not in there or not _is(mount, there[dev])):
                 del self._before[dev]
                 self.changed(GONE, mount)
 
@@ -186,7 +186,7 @@ class Mounts:
         """The policy may have changed, or a device, or an event was lost."""
         stats, before = self._tables.stats.get(0), self._seen
         lost = int(stats.events_lost) if stats is not None else 0
-        self._seen = _Seen(self._devices.changes, self._policy.now.generation, lost)
+        self._seen = _Seen(self._devices.catalogue.changes, self._policy.now.generation, lost)
         if lost != before.lost:
             await self._blocks.compare()
         if (before.devices, before.policy) == (self._seen.devices, self._seen.policy):

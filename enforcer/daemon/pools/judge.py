@@ -230,7 +230,7 @@ class PoolJudge:
     async def _guarded(self, tid: int, paths: Iterable[bytes]) -> list[DevNum]:
         """Find the guarded devices behind these paths, in an order that is the same on all nodes."""
         resolved = await self._disks.ask(TABLES, tid, lambda: {sources.resolve(tid, path) for path in paths})
-        devices = await self._devices.find([dev for dev in resolved if dev is not None])
+        devices = await self._devices.scanner.find([dev for dev in resolved if dev is not None])
         return [each.dev for each in sorted(devices, key=lambda d: d.resources) if self._readings.is_guarded(each.dev)]
 
 

@@ -71,8 +71,8 @@ class KernelSets:
         return frozenset(pool for pool in found if pool and pool.resource not in self._devices.table.grips)
 
     def _raid_legs(self) -> list[DevNum]:
-        if self._changes != self._devices.changes:
-            self._changes = self._devices.changes
+        if self._changes != self._devices.catalogue.changes:
+            self._changes = self._devices.catalogue.changes
             known = self._devices.known.items()
             self._legs = [dev for dev, each in known if is_raid_leg(each.device)]
         return self._legs

@@ -76,4 +76,4 @@ class LateMembers:
         )
 
     def _is_exempt(self, resource: ResourceId) -> bool:
-        return not self._readings.is_on_for_set(self._devices.counted_for(resource))
+        return not self._readings.is_on_for_set(self._devices.entries.counted_for(resource))

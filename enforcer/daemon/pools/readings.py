@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from functools import partial
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.model.disks.pools import Pool, PoolKind
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.model.disks.side_by_side import all_answers
@@ -25,7 +25,7 @@ _ZFS = Patience(4.0, at_once=2, step="ZFS")
 class PoolReadings:
     """Methods that read raise OSError, which TimeoutError is too. Those that ask ZFS also raise ValueError."""
 
-    def __init__(self, disks: DiskAccess, devices: KnownDevices, policy: CurrentPolicy) -> None:
+    def __init__(self, disks: DiskAccess, devices: Catalogue, policy: CurrentPolicy) -> None:
         self._disks = disks
         self._imported = disks.zfs
         self._devices = devices

@@ -13,7 +13,7 @@ import contextlib
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.pools.readings import PoolReadings
 from enforcer.model.disks.pools import Pool, PoolKind
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
@@ -46,7 +46,7 @@ class _Refusals:
 class RefusedMembers:
     """All methods run on the daemon's loop."""
 
-    def __init__(self, devices: KnownDevices, readings: PoolReadings) -> None:
+    def __init__(self, devices: Catalogue, readings: PoolReadings) -> None:
         self._devices = devices
         self._readings = readings
         self._commands: dict[_Thread, _Refusals] = {}

@@ -61,9 +61,9 @@ class PoolWatch:
         self._devices = devices
         self._members = devices.table.pools
         self._leases = leases
-        self.readings = PoolReadings(disks, devices, policy)
+        self.readings = PoolReadings(disks, devices.catalogue, policy)
         self.sets = KernelSets(devices, self.readings, disks.root)
-        self.refused = RefusedMembers(devices, self.readings)
+        self.refused = RefusedMembers(devices.catalogue, self.readings)
         self._disks = disks
         self._store = store
         self._wake = asyncio.Event()
@@ -72,7 +72,7 @@ class PoolWatch:
         self._trouble: dict[PoolKind, str] = {}
         self._suspended: Collection[Pool] = ()
         self._members.unseen.update(_MARKERS, [PoolKind.BTRFS])
-        self._members.is_used = lambda resource: any(map(leases.uses.seems_used, devices.counted_for(resource)))
+        self._members.is_used = lambda resource: any(map(leases.uses.seems_used, devices.entries.counted_for(resource)))
 
     def alert(self) -> None:
         """Look often for a moment."""

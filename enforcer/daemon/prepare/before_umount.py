@@ -18,7 +18,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.prepare.commands import Command, Commands
 from enforcer.daemon.requests import callers
 from enforcer.daemon.requests.request import Request
@@ -49,7 +49,7 @@ Tell = Callable[[int, int, str], Future[bool] | None]
 class Clearing:
     """``tell(tid, began, text)`` writes to the terminal of a caller that began so many ticks after boot."""
 
-    def __init__(self, policy: CurrentPolicy, devices: KnownDevices, commands: Commands, tell: Tell) -> None:
+    def __init__(self, policy: CurrentPolicy, devices: Catalogue, commands: Commands, tell: Tell) -> None:
         self._policy, self._devices, self._commands, self._tell = policy, devices, commands, tell
         self._now = set[int]()  # ids of the mounts that are being cleared
         self._late = dict[int, asyncio.Task[None]]()  # by mount: a stop has outlasted its call, and will be taken back

@@ -63,7 +63,7 @@ class Blockers:
         return await self._store.as_peers(records) if isinstance(self._store, TellsAbsences) else records
 
     def _is_enforced(self, resource: ResourceId) -> bool:
-        guardings = (self._devices.known[dev].guarding for dev in self._devices.meeting(resource))
+        guardings = (self._devices.known[dev].guarding for dev in self._devices.catalogue.meeting(resource))
         return is_pool(resource.lun) or any(each.guarded and not each.audit for each in guardings)
 
 

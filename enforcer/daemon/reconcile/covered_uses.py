@@ -53,7 +53,7 @@ class CoveredUses:
         self._pools = pools
         self._writers = writers
         self._older = devices.uses.older
-        self._scans = Scans(self._older, leases.uses, devices.use_of)
+        self._scans = Scans(self._older, leases.uses, devices.uses.use_of)
         self._refused_ns: dict[DevNum, int] = {}  # the first refusal of each use that is still refused
         self._unproved: set[DevNum] = set()  # of those, the older uses that have not been seen since
         self._suspects: set[DevNum] = set()
@@ -162,7 +162,9 @@ class CoveredUses:
 
     def used(self) -> frozenset[ResourceId]:
         """Whatever is held here and in use, as the kernel counts."""
-        devices = {lease.resource: self._devices.counted_for(lease.resource) for lease, _ in self._leases.held()}
+        devices = {
+            lease.resource: self._devices.entries.counted_for(lease.resource) for lease, _ in self._leases.held()
+        }
         return frozenset(r for r, below in devices.items() if any(self._leases.uses.busy(dev) for dev in below))
 
 
@@ -199,10 +201,10 @@ class LocalLeases:
     async def hear(self, stored: tuple[HeldLease, ...]) -> None:
         """Call it after a round has learnt what the other nodes see. Raises EnforcerError, OSError."""
         catalogue = self._devices.catalogue
-        state = (catalogue.changes, catalogue.judgements, self._devices.seen(), self._all_told(), stored)
+        state = (catalogue.changes, catalogue.judgements, self._devices.other_nodes.seen(), self._all_told(), stored)
         if state == self._settled:
             return
-        self._reported.update(self._devices.seen())
+        self._reported.update(self._devices.other_nodes.seen())
         for lease, _ in self._leases.held():
             if not is_pool(lease.resource.lun) and not self._is_local(lease.resource):
                 self._shared_pools.update(pools_in(lease.facts))
@@ -224,7 +226,9 @@ class LocalLeases:
     def _can_go(self, resource: ResourceId) -> bool:
         """A pool keeps all its leases if one of its members is guarded, or may be shared."""
         held = self._leases.of(resource)
-        if held is None or not (self._devices.alone or (self._devices.seen() and self._all_told())):
+        if held is None or not (
+            self._devices.other_nodes.alone or (self._devices.other_nodes.seen() and self._all_told())
+        ):
             return False
         pools = pools_in(held.lease.facts)
         if self._shared_pools.intersection(pools):
@@ -238,7 +242,7 @@ class LocalLeases:
         held = self._leases.of(resource)
         if held is None or held.lease.guarantee is Guarantee.RESERVATION:  # the settings call that LUN shared
             return False
-        if held.readopted and not self._devices.alone:  # a peer may have reported it to the daemon before
+        if held.readopted and not self._devices.other_nodes.alone:  # a peer may have reported it to the daemon before
             return False
         if is_change(resource) or resource.lun in self._reported:
             return False
@@ -246,7 +250,7 @@ class LocalLeases:
         return bool(known) and all(map(_looks_local, known))
 
     def _known(self, resource: ResourceId) -> list[Known]:
-        return [self._devices.known[dev] for dev in self._devices.counted_for(resource)]
+        return [self._devices.known[dev] for dev in self._devices.entries.counted_for(resource)]
 
     def _is_guarded(self, known: Known) -> bool:
         """Ask the policy too, because a reload judges the devices in portions."""

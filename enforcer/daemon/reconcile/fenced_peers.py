@@ -97,7 +97,7 @@ class FencedPeers:
 
     def _seen_without_rule(self) -> Seen:
         default, claims = self._policy.now.defaults.multi_attached, self._devices.other_nodes.claims
-        catalogue, seen = self._devices.catalogue, self._devices.seen()
+        catalogue, seen = self._devices.catalogue, self._devices.other_nodes.seen()
         if default is MultiAttached.LEASE and claims and claims.others:  # only a claim refuses
             seen = {lun: seen[lun] for lun in claims.others.keys() & seen.keys()}
         elif default in (MultiAttached.LEASE, MultiAttached.PERMIT):

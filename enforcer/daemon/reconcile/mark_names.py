@@ -65,7 +65,7 @@ class MarkNames:
 
     def _unleased(self) -> frozenset[str]:
         """A round says that a disk is guarded before it leases the uses that are older than the guard."""
-        if self._devices.unseen:
+        if self._devices.uses.unseen:
             return frozenset({ANY_LUN})
         uses = self._leases.uses
         counted = uses.counted()

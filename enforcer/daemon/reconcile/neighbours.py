@@ -149,7 +149,7 @@ class Neighbours:
         self._former, self._initiators = former, initiators
         self._report = report
         self._mark_names = mark_names
-        self._own_uses = None if devices.alone else own_uses
+        self._own_uses = None if devices.other_nodes.alone else own_uses
         self._peer_uses = peer_uses
         self._homes = homes
         self._manager_name = manager_name
@@ -263,9 +263,9 @@ class Neighbours:
         others, seen = await asyncio.to_thread(_others, self._here, mine, records, held, assumed)
         if self._kept:
             self._kept.published_by = {each.node: each.published.kept for each in others.neighbours or ()}
-        new = self._devices.seen_unknown() or seen != self._devices.seen()
+        new = self._devices.other_nodes.seen_unknown() or seen != self._devices.other_nodes.seen()
         try:
-            changed = await self._devices.set_seen_by(seen, others)
+            changed = await self._devices.classifier.set_seen_by(seen, others)
         finally:
             if new:  # only now, because a thread may be about to write what was known before
                 self._to_remember = True
@@ -279,9 +279,14 @@ class Neighbours:
         """
         devices = self._devices
         here = (known.device for known in devices.known.values())
-        luns = {r.lun for x in here if devices.seen_unknown() or x.attached_by not in LOOK_LOCAL for r in x.resources}
-        saw = {lun for lun, nodes in devices.seen().items() if node in nodes}
-        before = (each.published for each in devices.others.neighbours or () if each.node == node)
+        luns = {
+            r.lun
+            for x in here
+            if devices.other_nodes.seen_unknown() or x.attached_by not in LOOK_LOCAL
+            for r in x.resources
+        }
+        saw = {lun for lun, nodes in devices.other_nodes.seen().items() if node in nodes}
+        before = (each.published for each in devices.other_nodes.names.neighbours or () if each.node == node)
         last = next(before, Published(mine.former, version=__version__))
         return replace(last, luns=last.luns | saw | (luns & mine.luns))
 
@@ -312,7 +317,7 @@ class Neighbours:
         if not self._to_remember:
             return
         self._to_remember = False  # first, because the loop may learn more during the write
-        seen = {lun: sorted(nodes) for lun, nodes in dict(self._devices.seen()).items()}
+        seen = {lun: sorted(nodes) for lun, nodes in dict(self._devices.other_nodes.seen()).items()}
         try:
             atomic_file.write(self._cache, json.dumps(seen) + "\n")
         except OSError as error:
@@ -328,7 +333,7 @@ async def recall(devices: Devices, cache: Path) -> None:
     """What other nodes saw when the store was last read. Without it every LUN may be somebody else's."""
     try:
         body = json.loads(await asyncio.to_thread(cache.read_text))
-        await devices.set_seen_by({str(lun): frozenset(map(str, nodes)) for lun, nodes in body.items()})
+        await devices.classifier.set_seen_by({str(lun): frozenset(map(str, nodes)) for lun, nodes in body.items()})
     except FileNotFoundError:
         return
     except (OSError, ValueError, AttributeError, TypeError) as error:

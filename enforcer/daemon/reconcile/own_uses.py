@@ -90,11 +90,11 @@ class OwnUses:
         suspects = self._used.union(uncovered or (), self._system, self._unguarded & devices.uses.all_noted())
         if self._unguarded - suspects:
             suspects |= self._unguarded & self._leases.uses.counted()
-        if devices.alone:
+        if devices.other_nodes.alone:
             suspects |= devices.uses.all_noted() | self._leases.uses.counted()
         before = self._used_before = self._used_before if same_round else self._used
         self._used = set()
-        found = set(self._inherited or ()) if uncovered is None or devices.unseen else set()
+        found = set(self._inherited or ()) if uncovered is None or devices.uses.unseen else set()
         mounted: set[DevNum] | None = None
         async for dev in in_portions(suspects):
             known = devices.known.get(dev)
@@ -107,8 +107,8 @@ class OwnUses:
                 if dev not in mounted:
                     continue
             found.update([UnleasedUse(resource, bool(known.device.system)) for resource in bare])
-        if (found, devices.seen()) != self._fitted_for:
-            self._fitted_for = found, devices.seen()
+        if (found, devices.other_nodes.seen()) != self._fitted_for:
+            self._fitted_for = found, devices.other_nodes.seen()
             self._fit(found)
         return self._told
 
@@ -117,7 +117,7 @@ class OwnUses:
         catalogue = self._devices.catalogue
         if self._sorted_at == (now := (catalogue.changes, catalogue.judgements)):
             return
-        system = self._devices.of_system()
+        system = self._devices.catalogue.of_system()
         below = {dev for device in system for dev in device.below}
         below.update(mounts.node(self._root, self._store_device))  # all nodes write to the disk of sanlock
         unguarded = [x.device for x in catalogue.known.values() if not x.guarding.guarded and x.device.dev not in below]
@@ -135,7 +135,7 @@ class OwnUses:
         return [r for r in named if not (self._is_leased(r) or self._deposed(r.lun) or self._leases.is_stopped(r))]
 
     def _is_leased(self, resource: ResourceId) -> bool:
-        held = () if self._devices.alone else filter(None, map(self._leases.of, resource.wholes()))
+        held = () if self._devices.other_nodes.alone else filter(None, map(self._leases.of, resource.wholes()))
         return any(x.lease.mode is not Mode.PR and x.lease.resource not in self._leaving for x in held)
 
     def _writes(self, device: Device) -> bool:
@@ -151,9 +151,11 @@ class OwnUses:
 
     def _is_only_mapped(self, device: Device) -> bool:
         """The uses of a map count by its own number. But a thin pool or a mirror of LVM writes also when it is idle."""
-        above = {each.dev: each for each in self._devices.above(device.dev)}
+        above = {each.dev: each for each in self._devices.catalogue.above(device.dev)}
         holders = (each for each in above.values() if above.keys().isdisjoint(each.below))
-        maps = ("dm-", "drbd") if self._devices.alone else "dm-"  # the standby's own disk may have the same name
+        maps = (
+            ("dm-", "drbd") if self._devices.other_nodes.alone else "dm-"
+        )  # the standby's own disk may have the same name
         return any(each.name.startswith(maps) for each in holders) and not is_internal(device)
 
     def _is_cut(self, device: Device) -> bool:
@@ -165,8 +167,8 @@ class OwnUses:
 
     def _fit(self, found: Collection[UnleasedUse]) -> None:
         """If room is short, a LUN that no other node sees is named whole, and last. No use loses its place."""
-        seen = self._devices.seen()
-        if _size(found) > self._most_bytes and not self._devices.alone:  # sqlite knows of no other node
+        seen = self._devices.other_nodes.seen()
+        if _size(found) > self._most_bytes and not self._devices.other_nodes.alone:  # sqlite knows of no other node
             found = {x if x.resource.lun in seen else x._replace(resource=ResourceId(x.resource.lun)) for x in found}
         left = self._most_bytes
         before = Resources(use.resource for use in self._told)

@@ -78,7 +78,7 @@ class Reconciler:
     async def once(self) -> None:
         """One round. Raises nothing."""
         try:
-            await self._devices.look_at(await asyncio.to_thread(self._devices.find_system))
+            await self._devices.scanner.look_at(await asyncio.to_thread(self._devices.scanner.find_system))
             self._uncounted.look_for_hidden()
             if self._uncounted.wanted:
                 await self._uncounted.find()
@@ -87,7 +87,7 @@ class Reconciler:
                 await self._neighbours.read_new_disks()
             await self._leases.readers.keep_read_only()
             await self._leases.partitions.learn()
-            if self._devices.seen_unknown():
+            if self._devices.other_nodes.seen_unknown():
                 await self._neighbours.recall()
             try:
                 await self._meet_the_store()

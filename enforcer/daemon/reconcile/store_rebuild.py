@@ -83,8 +83,8 @@ class StoreRebuild:
         for named in (named for named in self._names.held() if named.token):
             resource, guarantee = resource_of(named.name), Guarantee.CUT if named.promised else Guarantee.NONE
             uses[resource] = Lease(resource, Mode.EX, self._me, named.token, "", guarantee)
-        sees = {self._me.node: set((await asyncio.to_thread(self._devices.published)).luns)}
-        for lun, nodes in self._devices.seen().items():
+        sees = {self._me.node: set((await asyncio.to_thread(self._devices.publication.published)).luns)}
+        for lun, nodes in self._devices.other_nodes.seen().items():
             for node in nodes:
                 sees.setdefault(node, set()).add(lun)
         leases = plural.counted(len(uses), "lease")

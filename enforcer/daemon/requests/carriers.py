@@ -48,9 +48,9 @@ class Carriers:
     async def _takes_paths(self, mapped: Device | None, paths: Sequence[Device]) -> Carries:
         """All paths must lead to one LUN, and to that of the map: open files must not come to lie elsewhere."""
         if mapped is not None and mapped.resources != paths[0].resources:
-            (mapped,) = await self._devices.find([mapped.dev])  # a rescan renames without an event
+            (mapped,) = await self._devices.scanner.find([mapped.dev])  # a rescan renames without an event
         if len({path.resources for path in paths}) > 1:
-            paths = await self._devices.find([path.dev for path in paths])
+            paths = await self._devices.scanner.find([path.dev for path in paths])
         resources = paths[0].resources
         if not resources or any(path.resources != resources for path in paths):
             return Carries.NO
@@ -58,7 +58,7 @@ class Carriers:
             return Carries.YES
         if mapped.resources not in ((), resources):
             return Carries.NO
-        used = [device for device in (mapped, *self._devices.above(mapped.dev)) if self._needs_lease(device)]
+        used = [device for device in (mapped, *self._devices.catalogue.above(mapped.dev)) if self._needs_lease(device)]
         if mapped.resources:  # the same LUN, so a reader needs no lease: it stays read-only under any table
             used = [each for each in used if each.dev not in self._leases.readers]
             leased = all(self._leases.covered(each) or self._devices.table.of_metadata(each) for each in used)

@@ -59,7 +59,7 @@ class EarlyReads:
             return GO_ON
         for dev in filter(self._devices.uses.is_only_mount, claimed):
             # The new claim proves that it has ended, and hides that from other checks.
-            self._devices.note_use(dev, Usage())
+            self._devices.classifier.note_use(dev, Usage())
         uses = self._leases.uses
         self._claims = {dev: claim for dev, claim in self._claims.items() if uses.claim_ns(dev) == claim.since_ns}
         for dev, read in (await self._read(set(claimed) - set(self._claims), cached=True)).items():

@@ -89,7 +89,7 @@ class Comparison:
         if rosters is None:
             self._wait_anew()
             return
-        now_s, me, here = _now_s(), self._reservations.me.node, self._devices.luns() if rosters else ()
+        now_s, me, here = _now_s(), self._reservations.me.node, self._devices.publication.luns() if rosters else ()
         writers = {
             _Writer(lun, *member.boot, member.key)
             for lun, members in rosters.items()
@@ -106,11 +106,11 @@ class Comparison:
 
     def status(self) -> dict[str, object]:
         """List the missed keys by node. A retired node, or a LUN that is not reserved here, needs no attention."""
-        neighbours = self._devices.others.neighbours
+        neighbours = self._devices.other_nodes.names.neighbours
         found: dict[str, list[str]] = {}
         for lun, node in sorted(self._missed.pairs):
             known = neighbours is None or any(each.node == node for each in neighbours)
-            if known and lun in self._devices.luns() and is_named(self._devices, self._luns, lun):
+            if known and lun in self._devices.publication.luns() and is_named(self._devices, self._luns, lun):
                 found.setdefault(node, []).append(lun)
         return {"missed_keys": [{"node": node, "luns": luns} for node, luns in sorted(found.items())]} if found else {}
 

@@ -37,9 +37,14 @@ class Entries:
 
     def findings(self) -> list[Finding]:
         devices = self._devices
-        if not self._masks or devices.seen_unknown():
+        if not self._masks or devices.other_nodes.seen_unknown():
             return []
-        made_of = devices.catalogue.changes, devices.catalogue.judgements, self._policy.now.generation, devices.seen()
+        made_of = (
+            devices.catalogue.changes,
+            devices.catalogue.judgements,
+            self._policy.now.generation,
+            devices.other_nodes.seen(),
+        )
         if made_of != self._made_of:
             self._made_of, self._found = made_of, [*self._look()]
         return self._found
@@ -47,7 +52,7 @@ class Entries:
     def _look(self) -> Iterator[Finding]:
         known = [*self._devices.known.values()]
         here = [each.own for each in known]
-        names = {name for device in here for name in lun_names(device)}.union(self._devices.seen())
+        names = {name for device in here for name in lun_names(device)}.union(self._devices.other_nodes.seen())
         unfit = [entry for entry, masks in self._entries.items() if not masks.fit_any(names)]
         if not unfit:
             return

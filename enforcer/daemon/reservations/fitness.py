@@ -66,8 +66,8 @@ class Fitness:
 
     def initiators(self) -> frozenset[str]:
         """All initiators of this node, for the other nodes to compare with theirs."""
-        if self._of_node is None or self._of_node[0] != self._devices.changes:
-            self._of_node = self._devices.changes, initiators.of_node(self._disks.root)
+        if self._of_node is None or self._of_node[0] != self._devices.catalogue.changes:
+            self._of_node = self._devices.catalogue.changes, initiators.of_node(self._disks.root)
         return self._of_node[1]
 
     async def against(self, member: Membership, kind: Kind, *, volatile: bool) -> str:
@@ -109,7 +109,7 @@ class Fitness:
 
         Older versions reserve bare SCSI disks too, and do not say so.
         """
-        for other in self._devices.others.neighbours or () if ports.nvme or kind is not Kind.WE else ():
+        for other in self._devices.other_nodes.names.neighbours or () if ports.nvme or kind is not Kind.WE else ():
             if other.active and ports.lun in other.published.luns and not other.published.reserves:
                 return f"{other.node} sees it and reserves nothing; upgrade that node, and give it [lost] reservation"
         if older := misses_the_name(self._devices, self._luns, ports.lun):
@@ -123,7 +123,7 @@ class Fitness:
             return "its NVMe host identifier is zero; give this node one of its own in /etc/nvme/hostid"
         if member.ports.nvme and len(mine) > 1:
             return "its paths have different NVMe host identifiers; connect all with that of /etc/nvme/hostid"
-        for other in self._devices.others.neighbours or ():
+        for other in self._devices.other_nodes.names.neighbours or ():
             if other.active and (same := sorted(other.published.initiators.intersection(mine))):
                 file = "/etc/nvme/hostid" if member.ports.nvme else "/etc/iscsi/initiatorname.iscsi"
                 both = f"both are {for_terminal(same[0])}"

@@ -105,7 +105,7 @@ class Reservations:
 
     def member(self, lun: str) -> Membership:
         if lun not in self._members:
-            ports, in_use = LunPorts(lun, self._devices, self._disks), partial(self._in_use, lun)
+            ports, in_use = LunPorts(lun, self._devices.catalogue, self._disks), partial(self._in_use, lun)
             self._members[lun] = Membership(ports, self.rosters, boot_of(self.me), self._luns, in_use)
         return self._members[lun]
 
@@ -277,7 +277,7 @@ class Reservations:
         if not self.wanted:
             return set()
         untidy, self._untidy = self._untidy, set()
-        first = (lun for lun in self._devices.luns() if self._may_have_keys(lun) and self._luns.due(lun))
+        first = (lun for lun in self._devices.publication.luns() if self._may_have_keys(lun) and self._luns.due(lun))
         return set(map(ResourceId, (*first, *untidy)))
 
     async def end_earlier(
@@ -321,11 +321,11 @@ class Reservations:
 
     def used_on(self, lun: str) -> list[DevNum]:
         """The devices by which something here may write to a LUN."""
-        return [each.dev for each in self._devices.on_lun(lun) if self._used(each.dev) or each.in_use]
+        return [each.dev for each in self._devices.catalogue.on_lun(lun) if self._used(each.dev) or each.in_use]
 
     def awaits_scan(self, lun: str) -> bool:
         """Tell whether a LUN counts as used only by a doubt, which a scan of all processes will settle."""
-        seen = any(self._used(dev) or self._devices.uses.older.seen_since(dev) for dev in self._devices.lost())
+        seen = any(self._used(dev) or self._devices.uses.older.seen_since(dev) for dev in self._devices.uses.lost())
         return not (seen or self.used_on(lun)) and self._in_use(lun)
 
     async def _try(self, member: Membership, wanted: Collection[ResourceId]) -> str:
@@ -376,7 +376,7 @@ class Reservations:
         trouble = step.why if step.end is End.REFUSED else await self.paths.after_join(member)
         # The guard has no entry for a map that has just got another table, and would refuse the use.
         if loading := [each.dev for each in member.ports.maps() if self._devices.classifier.is_loading(each.dev)]:
-            await self._devices.look_at(loading)
+            await self._devices.scanner.look_at(loading)
         return trouble
 
     async def _do_without(self, member: Membership, step: Step, lowered: Callable[[str], None]) -> None:
@@ -393,7 +393,7 @@ class Reservations:
     async def _leave(self, member: Membership) -> tuple[Roster, Report | None]:
         """Leave without a lease, whose release would have written the cache back. Raises OSError, StoreUnavailable."""
         if self._luns.may_be_ours(member.lun) and not (member.known and member.role in (None, Role.IDLE)):
-            for device in self._devices.on_lun(member.lun)[::-1]:
+            for device in self._devices.catalogue.on_lun(member.lun)[::-1]:
                 try:
                     await self._disks.ask(CACHES, device.dev, partial(caches.drop_caches, self._disks, device.dev))
                 except OSError as error:
@@ -427,17 +427,17 @@ class Reservations:
 
     def _in_use(self, lun: str) -> bool:
         """A doubt is a use: a device whose LUN nobody can tell may lie on this one."""
-        devices = self._devices.on_lun(lun)
+        devices = self._devices.catalogue.on_lun(lun)
         if sum(sum(self._uses(each.dev)) for each in devices) > 0:
             return True
         member = self.member(lun)
-        lost = self._devices.lost() if member.deposed or not member.known or not member.ports.paths() else []
+        lost = self._devices.uses.lost() if member.deposed or not member.known or not member.ports.paths() else []
         if any(map(self._used, lost)):
             return True
         numbers = [*lost, *(each.dev for each in devices)]
-        if not self._devices.used_uncounted(numbers):
+        if not self._devices.uses.used_uncounted(numbers):
             return False
-        if not self._devices.unseen or not member.known or member.role not in (None, Role.IDLE):
+        if not self._devices.uses.unseen or not member.known or member.role not in (None, Role.IDLE):
             return True
         # The first look may take minutes, and a use that begins without a reservation never gets one. This boot has
         # not written under a key here, so the kernel's own count of openers is enough.

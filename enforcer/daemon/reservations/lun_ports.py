@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
 from typing import TypeVar
 
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.lun_commands import Commands
 from enforcer.daemon.reservations.method import Method, choose
 from enforcer.model.disks.resource import Device, DevNum
@@ -46,7 +46,7 @@ class LunPorts:
     A command that any path may carry waits while the storage says "not now". One for a certain path does not.
     """
 
-    def __init__(self, lun: str, devices: KnownDevices, disks: DiskAccess) -> None:
+    def __init__(self, lun: str, devices: Catalogue, disks: DiskAccess) -> None:
         self.lun, self._devices, self._disks = lun, devices, disks
         self._commands = Commands()
         self._late: set[DevNum] = set()  # paths on which a command was given up

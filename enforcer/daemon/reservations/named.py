@@ -20,7 +20,7 @@ _FEWER_SPELLINGS = re.compile(r"0\.[0-6]\.")  # versions
 def is_named(devices: Devices, luns: ReservedLuns, lun: str) -> bool:
     """Tell whether the LUN is to be reserved. A disk that an administrator has named has its WWN besides."""
     names = {lun}.union(*map(lun_names, _disks(devices, lun)))
-    return luns.masks.fit_any(names) and not devices.watched(lun)
+    return luns.masks.fit_any(names) and not devices.catalogue.watched(lun)
 
 
 def misses_the_name(devices: Devices, luns: ReservedLuns, lun: str) -> Neighbour | None:
@@ -28,9 +28,9 @@ def misses_the_name(devices: Devices, luns: ReservedLuns, lun: str) -> Neighbour
     names = {lun, *(r.lun for disk in _disks(devices, lun) for r in (*disk.resources, *disk.former))}
     if any_mask(spellings.masks(luns.masks.entries)[0], names) or not is_named(devices, luns, lun):
         return None
-    seeing = (other for other in devices.others.neighbours or () if lun in other.published.luns)
+    seeing = (other for other in devices.other_nodes.names.neighbours or () if lun in other.published.luns)
     return next((other for other in seeing if _FEWER_SPELLINGS.match(other.published.version or FIRST_VERSION)), None)
 
 
 def _disks(devices: Devices, lun: str) -> list[Device]:
-    return [device for device in devices.beside_volumes(lun) if not device.below]
+    return [device for device in devices.catalogue.beside_volumes(lun) if not device.below]

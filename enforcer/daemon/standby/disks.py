@@ -29,7 +29,7 @@ def ways_to(devices: Devices, lease: Lease) -> list[Device]:
     There are several if the paths to a LUN have no multipath map, or if a volume group is leased whole.
     """
     for whole in reversed(lease.resource.wholes()):
-        if found := devices.exactly(whole):
+        if found := devices.catalogue.exactly(whole):
             below = {dev for device in found for dev in device.below}
             tops = [device for device in found if device.dev not in below]
             volume = lease.facts.get("volume")
@@ -47,7 +47,7 @@ class StackDisks:
         """Name the first fault. ``seen``: the leases whose LUNs this node has, each with its devices."""
         if any(self._is_prepared(device) for _, ways in seen for device in ways):
             return None  # the rule's steps attach the disks
-        neighbours = self._devices.others.neighbours or ()
+        neighbours = self._devices.other_nodes.names.neighbours or ()
         holder = next((each.published for each in neighbours if each.node == stack.holder), Published(frozenset()))
         if missing := _missing_luns(stack, {lease.resource.lun for lease, _ in seen}, holder):
             why = f"its stack also lies on {some(missing)}, which {self._node} does not see"
@@ -65,7 +65,7 @@ class StackDisks:
     def _of_size(self, lease: Lease, device: Device, holder: Published) -> tuple[str, str] | None:
         """A first use makes the kernel read a changed partition table, but it cannot do that for a multipath map."""
         resource, node = lease.resource, self._node
-        ours, theirs = (each.disks.get(resource.lun) for each in (self._devices.published(), holder))
+        ours, theirs = (each.disks.get(resource.lun) for each in (self._devices.publication.published(), holder))
         if ours and theirs and 0 < ours.size_bytes < theirs.size_bytes:
             why = f"it has {theirs.size_bytes} bytes on {lease.holder.node}, but only {ours.size_bytes} on {node}"
             return why, f"scan its size again on {node}, and resize its multipath map if it has one"
@@ -86,7 +86,7 @@ class StackDisks:
         return None
 
     async def _of_paths(self, lease: Lease, ways: Sequence[Device]) -> tuple[str, str] | None:
-        disks = [each.dev for each in self._devices.beside_volumes(lease.resource.lun) if not each.below]
+        disks = [each.dev for each in self._devices.catalogue.beside_volumes(lease.resource.lun) if not each.below]
         if await asyncio.to_thread(self._is_reachable, disks, ways):
             return None
         return f"it has no live path on {self._node}", f"repair the paths from {self._node} to the storage"

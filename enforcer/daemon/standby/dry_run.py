@@ -60,7 +60,7 @@ class DryRun:
         return Obstacle.to(lease, *found[0]) if found[0] and all(found) else None
 
     async def _on(self, device: Device, lease: Lease) -> tuple[Cause, str, str] | None:
-        if self._devices.facts(device, "").may_prove_private or device.late:
+        if self._devices.other_nodes.facts(device, "").may_prove_private or device.late:
             return None  # a caller would wait for that
         use = _use_of(lease, device)
         refusal = await self._refusal(device, use)
@@ -85,7 +85,7 @@ class DryRun:
             return None
         if verdict := await self._outdated(request):
             return Cause.OUTDATED, f"a stack on it is outdated on {node}", f"on {node}, {verdict.remedy}"
-        objection = self._devices.others.objection(device)
+        objection = self._devices.other_nodes.names.objection(device)
         return objection and (Cause.POLICY, *objection)
 
     def _remedy(self, refusal: Verdict) -> str:

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from shlex import quote
 
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.lvm.comparison import plain_volume
 from enforcer.daemon.lvm.idle_maps import Left
 from enforcer.daemon.lvm.old_maps import Behind
@@ -24,7 +24,7 @@ class StuckMaps:
     def __init__(
         self,
         node: str,
-        devices: KnownDevices,
+        devices: Catalogue,
         stuck: Callable[[], Mapping[DevNum, Left]],
         are_copies: Callable[[Collection[ResourceId]], bool],
     ) -> None:

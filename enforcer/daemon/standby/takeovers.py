@@ -59,8 +59,10 @@ class Takeovers:
 
     def _is_enforced(self, resource: ResourceId) -> bool:
         devices = self._devices
-        guards = (devices.known[x.dev].guarding for whole in resource.wholes() for x in devices.exactly(whole))
-        return any(each.guarded for each in guards) and not devices.watched(resource.lun)
+        guards = (
+            devices.known[x.dev].guarding for whole in resource.wholes() for x in devices.catalogue.exactly(whole)
+        )
+        return any(each.guarded for each in guards) and not devices.catalogue.watched(resource.lun)
 
     def _is_named(self, lease: Lease) -> bool:
         return self._reservations.wanted and is_named(self._devices, self._reserved, lease.resource.lun)
@@ -71,7 +73,7 @@ class Takeovers:
             why = f"{holder} has reserved it, but reservation in [lost] on {node} does not name it"
             return Cause.EVICTION, why, f"add it there; then, when it suits you, on {node}: {_RESTART}"
         lun, shared = lease.resource.lun, bool(lease.resource.path)
-        key = lun, shared, *(each.dev for each in self._devices.beside_volumes(lun))
+        key = lun, shared, *(each.dev for each in self._devices.catalogue.beside_volumes(lun))
         if key not in self._answers:
             why = await self._against_eviction(lun, shared)
             self._answers[key] = why, boot_ns() + _UNFIT_NS if why else (boot_ns() // EVERY_NS + 1) * EVERY_NS
@@ -81,7 +83,7 @@ class Takeovers:
 
     async def _against_eviction(self, lun: str, shared: bool) -> str:
         """The membership is one of its own, so that nothing here changes what a request finds."""
-        reservations, ports = self._reservations, LunPorts(lun, self._devices, self._disks)
+        reservations, ports = self._reservations, LunPorts(lun, self._devices.catalogue, self._disks)
         member = Membership(ports, reservations.rosters, boot_of(reservations.me), self._reserved, lambda: False)
         try:
             why = await reservations.fitness.against(

@@ -43,7 +43,7 @@ class KeysVerb:
         return {"reservations": [each for each in told if each["type"] or each["keys"]]}
 
     async def _of(self, lun: str, members: Collection[Member], nodes: Collection[str]) -> Answer:
-        paths = [each.dev for each in self._devices.beside_volumes(lun) if not each.below]
+        paths = [each.dev for each in self._devices.catalogue.beside_volumes(lun) if not each.below]
         try:
             report, unread = await self._looking.reservation(paths), ""
         except OSError as error:

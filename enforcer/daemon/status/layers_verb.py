@@ -66,7 +66,7 @@ class LayersVerb:
             disk, used = disks.get(it.dev, OnDisk(unread="not looked at")), uses.get(it.dev, Usage())
             use = Use(it.dev, tuple(it.resources), tuple(it.aliases), running=bool(it.in_use))
             quorum, runs_on = await looking.cluster(self._view, use)
-            found = await asyncio.to_thread(self._own.devices.use_of, it.dev, used)
+            found = await asyncio.to_thread(self._own.devices.uses.use_of, it.dev, used)
             whole = replace(
                 self._own.layers(known, stored),
                 found=found,

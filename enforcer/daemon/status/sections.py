@@ -63,7 +63,7 @@ def _guarded(devices: Devices) -> dict[str, int]:
 def _other_versions(devices: Devices) -> list[Section]:
     """Of the nodes that live or hold leases, as of the last look at the store."""
     nodes = dict[str, list[str]]()
-    for other in devices.others.neighbours or ():
+    for other in devices.other_nodes.names.neighbours or ():
         if other.active and other.published.version != __version__:
             nodes.setdefault(other.published.version or FIRST_VERSION, []).append(other.node)
     return [{"version": version, "nodes": names} for version, names in sorted(nodes.items())]

@@ -73,7 +73,7 @@ class TrialVerb:
 
     def _disk(self, lun: str) -> Device:
         """The LUN's map, or else a path. Raises EnforcerError."""
-        ports = self._reservations.member(lun).ports if self._devices.on_lun(lun) else None
+        ports = self._reservations.member(lun).ports if self._devices.catalogue.on_lun(lun) else None
         if ports is None or not ports.paths():
             raise EnforcerError(f"this node has no path to {lun}", hint="enforcer who lists its LUNs")
         disk = (*ports.maps(), *ports.paths())[0]

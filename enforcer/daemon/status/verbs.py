@@ -113,7 +113,7 @@ class Who:
             luns = tuple(dict.fromkeys(use.resource.lun for use in stack))
             found += [Disagreement(said, luns) for said in report.conflicts(stack)]
         by_luns = [*await self._unasked()] if self._unasked else []
-        by_luns += own.devices.others.unlike
+        by_luns += own.devices.other_nodes.names.unlike
         by_luns += [(held.lease.resource.lun, said) for held in stored for said in report.kept([held], own.leases.kept)]
         found += [Disagreement(said, (lun,)) for lun, said in by_luns]
         found += [Disagreement(said, luns, path) for path, luns, said in own.leases.paths.astray_luns()]

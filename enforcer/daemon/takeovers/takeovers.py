@@ -225,7 +225,7 @@ class Takeovers:
         return note.taken and any(map(self._stopper.is_used, note.devices))
 
     def _forget_ended(self) -> None:
-        if self._devices.unseen or not (self._state.adopted or self._state.trouble):
+        if self._devices.uses.unseen or not (self._state.adopted or self._state.trouble):
             return  # the first round has not looked for older uses yet
         for resource in sorted(self._unconfirmed):
             note = self._notes.leases[resource]

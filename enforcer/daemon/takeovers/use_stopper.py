@@ -66,13 +66,13 @@ class UseStopper:
 
     def _has_other_use(self, lun: str, lost: Collection[DevNum]) -> bool:
         """A device that carries others is open for their sake. Of any other, a reader counts too."""
-        others = [each for each in self._devices.on_lun(lun) if each.dev not in lost]
+        others = [each for each in self._devices.catalogue.on_lun(lun) if each.dev not in lost]
         programs = self._opened_by_programs() if others else ()  # it reads all uses of the node
         for device in others:
             if device.system or device.dev in programs:
                 return True
             is_open = self._disks.is_open(device.dev) or self._devices.uses.in_use(device.dev)
-            if is_open and not self._devices.above(device.dev):
+            if is_open and not self._devices.catalogue.above(device.dev):
                 return True
         return False
 
@@ -93,7 +93,7 @@ class UseStopper:
         """Make these devices read-only. That stops a program, but no driver and no filesystem."""
         programs, going_on = self._opened_by_programs(), []
         for device in used:
-            above = self._devices.above(device.dev)
+            above = self._devices.catalogue.above(device.dev)
             is_mapped = any(each.name.startswith("dm-") for each in above)
             if is_mapped and device.dev not in programs:
                 continue  # the uses of the map count by its own number

@@ -174,7 +174,7 @@ class WayBack:
         try:
             found = await self._disks.looks.fresh()
             used = [(device.dev, found[device.dev]) for device in over if device.dev in found]
-            if any([await asyncio.to_thread(self._devices.use_of, dev, use) for dev, use in used]):
+            if any([await asyncio.to_thread(self._devices.uses.use_of, dev, use) for dev, use in used]):
                 return False
             for device in (each for each in over if self._disks.exists(each.dev)):  # by what /proc does not show
                 if await self._disks.ask(CLAIM, device.dev, partial(claimed, self._devices, self._disks, device.dev)):
@@ -185,7 +185,7 @@ class WayBack:
 
     def _on(self, luns: Iterable[str]) -> list[Device]:
         """All devices on these LUNs, also deleted ones that are still open."""
-        return [device for lun in luns for device in self._devices.on_lun(lun)]
+        return [device for lun in luns for device in self._devices.catalogue.on_lun(lun)]
 
     def _is_offline(self, name: str) -> bool:
         try:

@@ -55,7 +55,7 @@ _SYSFS = Patience(8.0)
 def claimed(devices: Devices, disks: DiskAccess, dev: DevNum) -> bool:
     """True if something on this node has claimed the device, or if that cannot be told. Maps that carry it are no use:
     what uses them is counted by their own numbers. Waits for the disk: not for the loop."""
-    if devices.carries(dev):
+    if devices.uses.carries(dev):
         return False
     is_open = _is_internal_map_open(devices, disks, dev)
     return exclusive_open.probe_exclusive(disks, dev) is not False if is_open is None else is_open
@@ -98,8 +98,8 @@ class GoneDisks:
     def suspects(self) -> list[DevNum]:
         """List the devices in use that seem to have lost a disk. It reads no file, and is cheap if there is none."""
         gone = self._devices.classifier.gone
-        if self._seen != (self._devices.changes, gone):
-            self._seen = self._devices.changes, gone
+        if self._seen != (self._devices.catalogue.changes, gone):
+            self._seen = self._devices.catalogue.changes, gone
             self._bare = [dev for dev, known in self._known.items() if self._lacks_disk(known, gone)]
         return [dev for dev in self._bare if self._devices.uses.in_use(dev)]
 
@@ -142,9 +142,9 @@ class GoneDisks:
 
         The leases need not tell all members of a btrfs, so the kernel is asked for those. Raises Unreadable.
         """
-        counted = (dev for resource in leased for dev in self._devices.counted_for(resource))
+        counted = (dev for resource in leased for dev in self._devices.entries.counted_for(resource))
         used = [device, *(self._known[dev].device for dev in counted if self._devices.uses.in_use(dev))]
-        use = {each.dev: each for low in used for each in (low, *self._devices.above(low.dev))}
+        use = {each.dev: each for low in used for each in (low, *self._devices.catalogue.above(low.dev))}
         names = {each.name for each in use.values()}
         for members in btrfs.members(self._disks.root).values():
             for name, dev in members.items() if names & members.keys() else ():
@@ -154,10 +154,10 @@ class GoneDisks:
 
     async def _write_off(self, use: list[Device]) -> bool:
         began_ns = boot_ns()
-        if self._devices.unseen or any(map(self._devices.table.pools.of, use)):
+        if self._devices.uses.unseen or any(map(self._devices.table.pools.of, use)):
             return False  # md and ZFS take a disk back that returns
         luns = {resource.lun for device in use for resource in device.resources}
-        whole = [device.dev for lun in luns for device in self._devices.on_lun(lun) if _is_disk(device)]
+        whole = [device.dev for lun in luns for device in self._devices.catalogue.on_lun(lun) if _is_disk(device)]
         maps = await self._disks.ask(_SYSFS, use[0].dev, partial(self._dead_maps, use, luns, whole))
         if maps is None or not all(self._stays_dead(dev, began_ns) for dev in maps):
             return False
@@ -213,10 +213,14 @@ class GoneDisks:
         """Tell whether a map may get a table that leads to a disk. Until then it is not written off. Raises OSError."""
         known = self._known.get(dev)
         if dev in self._devices.dead_maps:
-            stack = [dev, *(device.dev for device in self._devices.above(dev))]
+            stack = [dev, *(device.dev for device in self._devices.catalogue.above(dev))]
             counted = any(self._uses.busy(each) or self._uses.unwritten(each) for each in stack)
             same = self._disks.exists(dev)  # the next map with this number is not in sysfs before its first table
-            if same and (counted or self._devices.used_uncounted(stack)) and (known is None or _is_enforced(known)):
+            if (
+                same
+                and (counted or self._devices.uses.used_uncounted(stack))
+                and (known is None or _is_enforced(known))
+            ):
                 return False
             for each in stack:
                 self._devices.dead_maps.discard(each)
@@ -262,7 +266,7 @@ class Vacancy:
 
     def __init__(self, devices: Devices, uses: Uses, disks: DiskAccess) -> None:
         self._devices, self._uses, self._disks = devices, uses, disks
-        self._scans = Scans(devices.uses.older, uses, devices.use_of)
+        self._scans = Scans(devices.uses.older, uses, devices.uses.use_of)
         self.gone = GoneDisks(devices, uses, disks)
 
     def lost_in_use(self, *, unexplained: bool = False) -> bool:
@@ -274,7 +278,7 @@ class Vacancy:
 
         ``unexplained``: the lease in question has had no use under this daemon, so it may be for a deleted disk too.
         """
-        for dev in self._devices.lost():
+        for dev in self._devices.uses.lost():
             if self._uses.busy(dev) or self._may_write([dev]):
                 return Kept(Cause.UNKNOWN_LUN, f"{self._name(dev)} is in use, and nobody can tell its LUN")
         return self._vanished_member() if unexplained else None
@@ -300,19 +304,19 @@ class Vacancy:
         """Tell whether a use of a resource may go on although its counts are zero."""
         if is_pool(resource.lun):
             return False  # its members keep it
-        devices = self._devices.counted_for(resource)
-        if self._devices.unseen:
+        devices = self._devices.entries.counted_for(resource)
+        if self._devices.uses.unseen:
             # An older use of the whole disk has no lease yet, and its reservation could not end.
             devices += [lower for dev in devices for lower in self._devices.known[dev].device.below]
         return self._may_write(devices)
 
     def _may_write(self, devices: list[DevNum]) -> bool:
-        return any(map(self._devices.uses.older.may_write, devices)) or self._devices.used_uncounted(devices)
+        return any(map(self._devices.uses.older.may_write, devices)) or self._devices.uses.used_uncounted(devices)
 
     async def used_uncounted(self, devices: Iterable[DevNum]) -> bool:
         """Tell whether a new look at the whole machine shows a use of one of them. That may take minutes."""
         scan = await self._scans.run(self._disks, list(devices))
-        self._devices.unseen &= self._devices.uses.older.begun  # that ends when the uses of all devices are noted
+        self._devices.uses.unseen &= self._devices.uses.older.begun  # that ends when the uses of all devices are noted
         return bool(scan.used) or await self.gone.may_still_write(scan.found)
 
     async def sure(
@@ -384,12 +388,16 @@ class Vacancy:
         taken = await ask_patiently(self._disks, CLAIM, dev, look, waits_on)
         if not taken or self._claimed_by_part(dev, resource, held):
             return False
-        partitions = [part.dev for part in self._devices.above(dev) if part.start and not part.name.startswith("dm-")]
-        return not await asyncio.to_thread(any, map(self._devices.carries, partitions))  # volumes claim a partition
+        partitions = [
+            part.dev for part in self._devices.catalogue.above(dev) if part.start and not part.name.startswith("dm-")
+        ]
+        return not await asyncio.to_thread(
+            any, map(self._devices.uses.carries, partitions)
+        )  # volumes claim a partition
 
     def _claimed_by_part(self, dev: DevNum, resource: ResourceId, held: Container[ResourceId]) -> bool:
         """A whole cannot be opened exclusively while a part of it is claimed; that part has a lease of its own."""
         return any(
             self._uses.busy(part.dev) and all(most_specific(held, r) not in (None, resource) for r in part.resources)
-            for part in self._devices.above(dev)
+            for part in self._devices.catalogue.above(dev)
         )

@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.usage.counts import Uses
 from enforcer.daemon.usage.readers import FLAG, Readers
 from enforcer.linux.files import atomic_file, reserve
@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 class LentFlags:
     """All methods run on the daemon's loop, and raise nothing."""
 
-    def __init__(self, devices: KnownDevices, uses: Uses, readers: Readers, disks: DiskAccess, run_dir: Path) -> None:
+    def __init__(self, devices: Catalogue, uses: Uses, readers: Readers, disks: DiskAccess, run_dir: Path) -> None:
         self._devices, self._uses, self._readers, self._disks = devices, uses, readers, disks
         self._place = run_dir / "read-only"
         self._until_ns: dict[DevNum, int] = {}  # a permitted use may still begin

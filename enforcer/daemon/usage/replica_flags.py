@@ -135,10 +135,13 @@ class ReplicaFlags:
     def _is_needed(self, dev: DevNum) -> bool:
         """Tell whether the device or one of its partitions has a reader, or another use that may rely on the flag."""
         root = self._disks.root
-        flagged = [dev, *(d.dev for d in self._devices.above(dev) if read_only.whole_disk(root, d.dev) == dev)]
-        self._devices.forget_ended_uses(flagged)
+        flagged = [
+            dev,
+            *(d.dev for d in self._devices.catalogue.above(dev) if read_only.whole_disk(root, d.dev) == dev),
+        ]
+        self._devices.uses.forget_ended_uses(flagged)
         self._readers.forget_unused()
-        used = self._devices.used_uncounted(flagged) or any(map(self._uses.seems_used, flagged))
+        used = self._devices.uses.used_uncounted(flagged) or any(map(self._uses.seems_used, flagged))
         return used or any(each in self._readers for each in flagged)
 
     def _generation(self, dev: DevNum) -> str:

@@ -27,7 +27,7 @@ class UncountedUses:
         self._looked = False
         self._older = devices.uses.older
         self._older.begin(disks.is_open)
-        self._scans = Scans(self._older, counts, devices.use_of)
+        self._scans = Scans(self._older, counts, devices.uses.use_of)
         self.wanted = True
 
     def look_again(self) -> None:
@@ -58,7 +58,7 @@ class UncountedUses:
         On a node with many open files, each may take a minute.
         """
         self.wanted, late = False, self._look is not None
-        self._devices.unseen = not self._looked
+        self._devices.uses.unseen = not self._looked
         if self._look is None:
             self._look = asyncio.create_task(self._scans.run(self._disks))
         await asyncio.wait({self._look}, timeout=0 if late else LOOK_S)
@@ -70,4 +70,4 @@ class UncountedUses:
         look, self._look = self._look, None
         self.wanted |= look.result().unsettled
         self._looked = True
-        self._devices.unseen = False
+        self._devices.uses.unseen = False

@@ -33,7 +33,7 @@ def make_signs(base: Base, devices: Devices, cib: CibWatch) -> Signs:
 
 async def recall(base: Base, devices: Devices, signs: Signs) -> Claimant | None:
     """Guard the disks that are not private, before the gate serves. A node that is alone claims nothing."""
-    if devices.alone:
+    if devices.other_nodes.alone:
         return None
     root, path = base.disks.root, base.seen_file.with_name("claims.json")
     after_0_6 = await asyncio.to_thread(lambda: base.seen_file.exists() and not path.exists())
@@ -42,5 +42,5 @@ async def recall(base: Base, devices: Devices, signs: Signs) -> Claimant | None:
     has_pods = base.settings.store.kind is StoreKind.KUBERNETES
     me = Writer(base.me.node, await asyncio.to_thread(hardware_identity, root), base.me.boot_id)
     claimant = Claimant(me.node, devices, base.policy, signs, ClaimFile(path, me), base.store.nodes, has_pods=has_pods)
-    await claimant.recall(after_0_6=after_0_6 and not devices.seen_unknown())
+    await claimant.recall(after_0_6=after_0_6 and not devices.other_nodes.seen_unknown())
     return claimant

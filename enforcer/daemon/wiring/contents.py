@@ -22,7 +22,7 @@ from enforcer.stores.interface import TellsNearby
 
 async def recall(base: Base, tables: Tables, devices: Devices, signs: Signs) -> Comparer | None:
     """Find the records of the disks, before the gate serves. A node that is alone compares nothing."""
-    if devices.alone:
+    if devices.other_nodes.alone:
         return None
     file = RecordFile(content_names.file_in(base.settings.paths.state_dir))
     records = await asyncio.to_thread(file.read)

@@ -62,19 +62,19 @@ async def find_devices(base: Base, kernel: Gate, outdated: OutdatedStacks | None
         alone=store.kind is StoreKind.SQLITE,
         outdated=outdated,
     )
-    devices.table.asks = devices.alone and base.settings.cluster.view is not ViewKind.NONE
+    devices.table.asks = devices.other_nodes.alone and base.settings.cluster.view is not ViewKind.NONE
     maps = PassiveMaps(devices, base.policy, base.disks)
     identities.passive = maps.holds if store.kind is StoreKind.KUBERNETES else maps.is_shared_luks
     if not kernel.adopted:
         kernel.tables.configure(enforce=0)
-    elif not devices.alone:
+    elif not devices.other_nodes.alone:
         devices.classifier.pause_writing()
     tell_fstypes(base.policy.now, kernel.tables)
-    if devices.seen_unknown():  # or every disk of this node would be guarded until a lease store answers
+    if devices.other_nodes.seen_unknown():  # or every disk of this node would be guarded until a lease store answers
         await recall(devices, base.seen_file)
-    if not devices.alone:
+    if not devices.other_nodes.alone:
         devices.content_names = await asyncio.to_thread(content_names.read, base.settings.paths.state_dir)
-    await asyncio.to_thread(devices.rescan)
+    await asyncio.to_thread(devices.scanner.rescan)
     return devices, DiskNaming(devices, names)
 
 

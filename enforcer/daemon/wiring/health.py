@@ -74,7 +74,7 @@ def make_report(
 ) -> Report:
     knows_all = not isinstance(base.store, TellsNearby)
     coverage = Coverage(core.devices, base.policy, knows_all=knows_all)
-    cluster = base.settings.store.cluster if knows_all and not core.devices.alone else ""
+    cluster = base.settings.store.cluster if knows_all and not core.devices.other_nodes.alone else ""
     return Report(
         base.me, base.policy, coverage, sections, accept, cluster, warnings, base.settings.fencing.nodes.keys()
     )

@@ -47,7 +47,7 @@ def wire(
     managers = Managers(core.view, resources, root)
     tracker = Tracker(root, base.me, core.devices, core.leases, lambda: peers.records, managers, Users(root))
     verdicts = Verdicts(tracker, core.client, base.store_state, peers, managers, look_again)
-    holders = Holders(core.client, core.devices, base.policy, groups, base.volume_maps, in_the_way, peers)
+    holders = Holders(core.client, core.devices.catalogue, base.policy, groups, base.volume_maps, in_the_way, peers)
 
     # At once, because the first round would take them out of the store.
     of_lines = line_stacks.entries(line_stacks.read(layers.stored(root)))

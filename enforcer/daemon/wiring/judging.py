@@ -90,7 +90,7 @@ def _make_judge(
         LeaseMode(tables, disks),
         agreement,
         of_volumes,
-        ReaderStage(leases, devices, disks, (of_volumes.use, agreement.reach), replicas),
+        ReaderStage(leases, devices.catalogue, disks, (of_volumes.use, agreement.reach), replicas),
         paths=PathStage(core.reservations, policy).admit,
         namespaces=partial(pass_other_namespace, disks),
         new_disks=NewDisks(devices, policy, base.store_state, fencings, inherit).wait,
@@ -150,7 +150,7 @@ async def wired(
         outdated=outdated,
     )
     letting_go = LettingGo(devices, leases, volumes.wishes)
-    in_time = AnswerInTime(with_pools, preparation, policy, devices, base.store.name, core.leases.covered)
+    in_time = AnswerInTime(with_pools, preparation, policy, devices.catalogue, base.store.name, core.leases.covered)
     passed = PassedMounts(devices, policy, recorder, base.store.name)
     requests = PendingRequests(tables, in_time, leases, recorder, kernel.answer)
     reactions = Reactions(

@@ -44,13 +44,13 @@ def wire(base: Base, core: Core) -> Kubernetes:
     store, devices, leases = base.store, core.devices, core.leases
     assert isinstance(store, KubernetesStore), "backends.py makes it for this kind"
     pods, events = Pods(store.api, base.me.node), Events(store.api, base.me.node)
-    flags = LentFlags(devices, leases.uses, leases.readers, base.disks, base.run_dir)
-    stage = PodStage(pods.find, devices, flags, base.disks)
-    notes = PodNotes(pods.find, store.note, devices, leases, base.disks)
+    flags = LentFlags(devices.catalogue, leases.uses, leases.readers, base.disks, base.run_dir)
+    stage = PodStage(pods.find, devices.catalogue, flags, base.disks)
+    notes = PodNotes(pods.find, store.note, devices.catalogue, leases, base.disks)
     replays = ReplayStage(leases, flags, base.disks, partial(replay, base.disks.root))
     claims = ClaimNotes(pods.waiting, store.note, leases)
     refused = RefusedPods(pods.waiting, store.leases, partial(events.hear, by_path=False))
-    writers = SharedWriters(pods, store.questions, devices, leases, base.disks)
+    writers = SharedWriters(pods, store.questions, devices.catalogue, leases, base.disks)
     maps = DriverMaps(pods, PassiveMaps(devices, base.policy, base.disks), devices, leases, base.disks)
     boot = OwnBoot(store.api, base.me, lambda: read_session(base.run_dir)[0] is not None)
     labelling = Labelling(store.api, base.me.node, base.policy, pinned=base.start.pinned, boot=boot)

@@ -83,7 +83,7 @@ def wire(
     )
     uncounted = UncountedUses(devices, uses, disks)
     promises = Promises(
-        devices,
+        devices.catalogue,
         base.run_dir,
         store=base.store_state,
         root=disks.root,

@@ -27,7 +27,7 @@ class Leftovers(Feature):
 
 def wire(base: Base, core: Core, stopper: UseStopper) -> Leftovers:
     view, devices, uses = core.view, core.devices, core.leases.uses
-    if not devices.alone or base.settings.cluster.view is not ViewKind.PACEMAKER:
+    if not devices.other_nodes.alone or base.settings.cluster.view is not ViewKind.PACEMAKER:
         return Leftovers(is_shut_down=lambda _: False)
     from enforcer.cluster.pacemaker import leftover_notes, leftovers
     from enforcer.cluster.pacemaker.node_uses import Attribute
@@ -39,7 +39,7 @@ def wire(base: Base, core: Core, stopper: UseStopper) -> Leftovers:
     async def unmounted() -> set[DevNum]:
         claimed = {dev for dev, processes in uses.writers().items() if 0 in processes}
         claimed.update(dev for dev in devices.uses.all_noted() if dev in devices.known)
-        tops = {dev for dev in claimed if devices.table.guards(dev) and not devices.above(dev)}
+        tops = {dev for dev in claimed if devices.table.guards(dev) and not devices.catalogue.above(dev)}
         return tops - (await asyncio.to_thread(mount_points, base.disks.root, tops)).keys() if tops else tops
 
     around = Surroundings(

@@ -25,7 +25,7 @@ def make_watch(base: Base, devices: Devices) -> CibWatch:
         read = await labels.of(some, anew=False)
         return {dev: f"vg:{each.name}" for dev, each in read.items() if each and each.kind is Kind.LVM}
 
-    return CibWatch(devices, base.policy, partial(locate, resolve=devices.resolve), groups)
+    return CibWatch(devices, base.policy, partial(locate, resolve=devices.scanner.resolve), groups)
 
 
 def wire(watch: CibWatch, view: ClusterView) -> Feature:

@@ -31,7 +31,7 @@ async def wired(base: Base, core: Core, resolver: Resolver) -> AsyncIterator[Pre
     runs = Runs(base.run_dir, base.recorder.notice, core.leases.uses.mounted_or_open, commands)
     runs.take_up()
     try:
-        clearing = Clearing(base.policy, core.devices, commands, base.recorder.tell)
+        clearing = Clearing(base.policy, core.devices.catalogue, commands, base.recorder.tell)
         preparation = Preparation(base.policy, runs, resolver.find, clearing)
         outlook = Outlook(base.policy, preparation, base.store_state, core.view, lambda: core.devices.known)
         verbs = {**PrepareVerbs(preparation).verbs(), "prepare-outlook": outlook.answer}

@@ -67,7 +67,7 @@ def wire(
     me, store, notice = base.me, base.store, base.recorder.notice
     devices, leases = core.devices, core.leases
     conflicts = Conflicts(
-        make_board(store), devices, me, notice, in_handovers=volumes.double_writes.found, with_facts=notice
+        make_board(store), devices.entries, me, notice, in_handovers=volumes.double_writes.found, with_facts=notice
     )
     covered = CoveredUses(devices, leases, consent, conflicts, notice, pools, writers)
     roomy = base.settings.store.kind in (StoreKind.ETCD, StoreKind.KUBERNETES, StoreKind.SQLITE)
@@ -104,7 +104,7 @@ def wire(
         comparer=comparer,
     )
     nodes = NodeVerbs(me, store, notice)
-    running = partial(running_pools, PoolReadings(base.disks, devices, base.policy), base.disks)
+    running = partial(running_pools, PoolReadings(base.disks, devices.catalogue, base.policy), base.disks)
     rebuild = StoreRebuild(core.client, devices, leases, names, notice, running)
     local = LocalLeases(devices, leases, base.policy, neighbours.all_told, own_uses)
     absent = _absent_nodes(base, core, neighbours, peer_uses) if peer_uses else Feature()
@@ -123,7 +123,7 @@ def wire(
             pause=partial(mark_names.until_due, disk_leases.next_change) if disk_leases else None,
         )
 
-    beside_pacemaker = devices.alone and base.settings.cluster.view is ViewKind.PACEMAKER
+    beside_pacemaker = devices.other_nodes.alone and base.settings.cluster.view is ViewKind.PACEMAKER
     attribute = _attribute_uses(own_uses) if beside_pacemaker else Feature()
     return Rounds(
         conflicts=conflicts,

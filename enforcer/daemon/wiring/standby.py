@@ -24,13 +24,13 @@ def wire(
     base: Base, core: Core, outdated: OutdatedWatch, volumes: Volumes, accept: Callable[[], Sequence[str]]
 ) -> Feature:
     node, devices, policy = base.me.node, core.devices, base.policy
-    if devices.alone:
+    if devices.other_nodes.alone:
         return Feature()
 
     def made_of() -> object:
         catalogue = devices.catalogue
         stacks = [*outdated.review()], volumes.idle_maps.stuck()
-        return catalogue.changes, catalogue.judgements, policy.now.generation, devices.others, stacks
+        return catalogue.changes, catalogue.judgements, policy.now.generation, devices.other_nodes.names, stacks
 
     mounts = HolderMounts(make_mount_board(base.store))
     readiness = Readiness(
@@ -38,7 +38,7 @@ def wire(
         devices,
         made_of,
         StackDisks(node, devices, policy, base.disks),
-        StuckMaps(node, devices, volumes.idle_maps.stuck, volumes.groups.are_copies),
+        StuckMaps(node, devices.catalogue, volumes.idle_maps.stuck, volumes.groups.are_copies),
         DryRun(node, devices, policy, partial(refuse_outdated, outdated, devices.table), mounts.on),
         Takeovers(base.settings, accept, devices, base.disks, base.reserved, core.reservations),
         mounts,

@@ -304,7 +304,7 @@ def test_a_fencing_frees_a_disk_that_pacemaker_moves(monkeypatch, default):
 
     def with_resource(self, devices, disks, _, cib):
         async def managed():
-            return devices.on_lun(lun.name)
+            return devices.catalogue.on_lun(lun.name)
 
         init(self, devices, disks, managed, cib)
 

@@ -45,7 +45,7 @@ class Guest:
         self.devices = devices = Devices(
             tables, Identities(root, node=here), policy=policy, system=lambda **_: SystemDevices({}), deadline=True
         )
-        devices.rescan()
+        devices.scanner.rescan()
         own = OwnDisks(devices, policy, Uses(tables, disks), disks)
         tracked, nearby = TrackedDisks(here, own, (), all_private=False), isinstance(store, TellsNearby)
         file, signs = RecordFile(root / "file"), Signs(devices, disks, AsyncMock(return_value=()), tuple)

@@ -28,7 +28,9 @@ def test_the_event_names_the_process_that_keeps_a_mount_until_its_disk_is_delete
         host.start()
         device = host.device("sda")
         lun = device.resources[0].lun
-        notes = PodNotes(Pods(one.store.api, "node-1").find, one.store.note, host.devices, host.leases, host.disks)
+        notes = PodNotes(
+            Pods(one.store.api, "node-1").find, one.store.note, host.devices.catalogue, host.leases, host.disks
+        )
 
         async def event():
             """Node-2 has heard nothing of what node-1 publishes, as if that were no neighbour."""

@@ -106,7 +106,9 @@ class Court:
 
     def in_time(self, stages: Any = None) -> AnswerInTime:
         node, stages = self.node, stages or self.stages()
-        return AnswerInTime(stages, self.preparation(), node.current, node.devices, "fake", node.leases.covered)
+        return AnswerInTime(
+            stages, self.preparation(), node.current, node.devices.catalogue, "fake", node.leases.covered
+        )
 
     def without_verdict(self, entry: Entry, error: Exception) -> Verdict:
         """What the caller is told if the stages end like this."""
@@ -163,7 +165,7 @@ class Court:
     def rules(self, *rules: Rule, **defaults: Any) -> None:
         self.node.policy = Policy(rules=rules, defaults=Defaults(**defaults), generation=8)
         for dev in self.node.there:
-            self.node.devices.classify(dev)
+            self.node.devices.scanner.classify(dev)
 
     def companions(self, _dev: DevNum, _fstype: str, options: bytes, **_more: object) -> Companions:
         self.options.append(options)

@@ -290,7 +290,7 @@ class Node:
             self.client, self.devices, uses, self.disks, self.reserving, lambda *what: self.tell(*what)
         )
         for dev in self.there:
-            self.devices.classify(dev)
+            self.devices.scanner.classify(dev)
 
     def reservations(self, *patterns: str) -> Reservations:
         luns = ReservedLuns(patterns, self.sysfs, ME.boot_id)
@@ -311,7 +311,7 @@ class Node:
         (self.sysfs / "sys/dev/block" / str(device.dev)).mkdir(parents=True, exist_ok=True)
         self.disks.write(device.dev, 0, b"")
         if hasattr(self, "devices"):
-            self.devices.classify(device.dev)
+            self.devices.scanner.classify(device.dev)
         return device
 
     def found(self) -> dict[DevNum, Usage]:

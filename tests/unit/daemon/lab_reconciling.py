@@ -42,7 +42,7 @@ class Round:
         node.build()
         self.state = StoreState()
         self.uncounted = UncountedUses(node.devices, node.leases.uses, node.disks)
-        self.conflicts = Conflicts(self.board, node.devices, ME, self.notice, with_facts=self.notice)
+        self.conflicts = Conflicts(self.board, node.devices.entries, ME, self.notice, with_facts=self.notice)
         consent = Consent(self.view, node.leases)
         (node.sysfs / "proc").mkdir(exist_ok=True)
         (node.sysfs / "proc/diskstats").touch()
@@ -74,5 +74,5 @@ class Round:
     def guard(self, *rules: Any, **defaults: Any) -> None:
         """A reload."""
         self.node.policy = Policy(rules=rules, defaults=Defaults(**defaults), generation=8)
-        self.node.devices.reclassify()
+        self.node.devices.scanner.reclassify()
         self.uncounted.look_again()

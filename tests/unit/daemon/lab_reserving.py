@@ -143,14 +143,14 @@ class Machine:
         """Start the daemon, or another one."""
         world = self.world
         self.devices: Any = SimpleNamespace(
-            on_lun=lambda _: self.all_devices(),
-            beside_volumes=lambda _: self.all_devices(),
-            luns=lambda: frozenset({LUN.lun, "of-others"}),
-            watched=lambda _: False,
-            lost=list,
-            unseen=False,
-            used_uncounted=lambda _: False,
-            others=SimpleNamespace(neighbours=self.neighbours),
+            catalogue=SimpleNamespace(
+                on_lun=lambda _: self.all_devices(),
+                beside_volumes=lambda _: self.all_devices(),
+                watched=lambda _: False,
+            ),
+            publication=SimpleNamespace(luns=lambda: frozenset({LUN.lun, "of-others"})),
+            uses=SimpleNamespace(lost=list, unseen=False, used_uncounted=lambda _: False),
+            other_nodes=SimpleNamespace(names=SimpleNamespace(neighbours=self.neighbours)),
             classifier=SimpleNamespace(is_loading=lambda _: False),
         )
         rosters = LabRosters(self.me, world.members, world.records, world.witness, self._reach)

@@ -24,7 +24,7 @@ MUTANTS = (
         "path-for-an-unleased-partition",
         "A map gets no path while a partition on it is in use without a lease.",
         "enforcer/daemon/requests/carriers.py",
-        "(mapped, *self._devices.above(mapped.dev))",
+        "(mapped, *self._devices.catalogue.above(mapped.dev))",
         "(mapped,)",
         f"{SAN}/test_no_path.py::test_a_map_gets_no_path_while_a_partition_on_it_is_mounted_without_the_lease",
     ),

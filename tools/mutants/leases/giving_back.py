@@ -29,7 +29,7 @@ MUTANTS = (
         "unreserved-at-the-start",
         "A free LUN is reserved while the first look still runs.",
         "enforcer/daemon/reservations/lease_reservations.py",
-        "if not self._devices.unseen or not member.known or member.role not in (None, Role.IDLE):",
+        "if not self._devices.uses.unseen or not member.known or member.role not in (None, Role.IDLE):",
         "if True:",
         "tests/unit/daemon/reservations/test_reserving_at_start.py::test_a_free_lun_is_reserved_although_multipath_has_its_paths_open",
     ),

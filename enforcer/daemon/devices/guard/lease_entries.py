@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Protocol
 
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.classifier import Classifier
@@ -14,18 +13,6 @@ from enforcer.daemon.devices.peers.other_nodes import OtherNodes
 from enforcer.daemon.devices.pool_members import PoolMember
 from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.model.disks.volumes import CHANGE, METADATA, around, inside, is_change
-
-
-class HeldDevices(Protocol):
-    """The methods of :class:`LeaseEntries`. ``Devices`` offers them too, because released classes take that."""
-
-    def set_grips(
-        self, held: Mapping[ResourceId, Grip | None], others: Mapping[str, Collection[ResourceId]] | None = None
-    ) -> None: ...
-
-    def set_double(self, double: Mapping[ResourceId, str]) -> None: ...
-
-    def counted_for(self, resource: ResourceId) -> list[DevNum]: ...
 
 
 class LeaseEntries:

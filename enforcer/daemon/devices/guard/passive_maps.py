@@ -46,7 +46,7 @@ class PassiveMaps:
 
     def shares_luks(self) -> bool:
         """True if this node can have a cluster filesystem on LUKS under a lease that other nodes see."""
-        return not self._devices.alone and (self._disks.root / CLUSTER_NAME.relative_to("/")).exists()
+        return not self._devices.other_nodes.alone and (self._disks.root / CLUSTER_NAME.relative_to("/")).exists()
 
     def would_be_shared_luks(self, table: DmTable, disk: Device) -> bool:
         """True for a passive table of LUKS on such a node, unless it leads an existing map to another disk."""

@@ -89,7 +89,7 @@ class Reloads:
                 task.cancel()
 
     def _stack(self, dev: DevNum) -> list[DevNum]:
-        return [dev, *(device.dev for device in self._devices.above(dev))]
+        return [dev, *(device.dev for device in self._devices.catalogue.above(dev))]
 
     def _unguarded(self, dev: DevNum) -> list[DevNum]:
         there = filter(None, map(self._devices.known.get, self._stack(dev)))
@@ -105,7 +105,7 @@ class Reloads:
         # A rule may name only the volume or partition that the device will be on the new disk.
         parts = {resource.path[-1:] for resource in device.resources}
         there = {ResourceId(r.lun, r.path + part) for each in new for r in each.resources for part in {(), *parts}}
-        return self._devices.stays_unguarded(replace(coming, resources=tuple(sorted(there))))
+        return self._devices.classifier.stays_unguarded(replace(coming, resources=tuple(sorted(there))))
 
     def _watch(self, dev: DevNum, live: int | None) -> _Watch:
         if dev not in self._watches:
@@ -132,7 +132,7 @@ class Reloads:
         waits = len(ended) < len(watch.loaders) or await asyncio.to_thread(self._has_two_tables, dev)
         if waits and not ended:
             return
-        await self._devices.look_at(watch.devices.union(self._stack(dev)))
+        await self._devices.scanner.look_at(watch.devices.union(self._stack(dev)))
         live = await asyncio.to_thread(self._live, dev)
         watch.loaders = [loading for loading in watch.loaders if loading not in ended]
         if waits or watch.loaders:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from enforcer.daemon.base.current_policy import CurrentPolicy
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.model.disks.resource import UNKNOWN_TRANSPORT, Device, DevNum, ResourceId
 from enforcer.policy.engine import copy_rule
 
@@ -27,7 +27,7 @@ def or_a_copy(remedy: str, lun: str = "this LUN") -> str:
 class Copies:
     """Asks the first rule that guards a device."""
 
-    def __init__(self, devices: KnownDevices, policy: CurrentPolicy) -> None:
+    def __init__(self, devices: Catalogue, policy: CurrentPolicy) -> None:
         self._devices = devices
         self._policy = policy
 

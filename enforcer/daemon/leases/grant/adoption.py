@@ -39,7 +39,7 @@ async def take_up(ledger: Ledger, uses: Uses, paths: PathChecks) -> list[Adoptio
         on_luns.setdefault(lease.resource.lun, []).append(lease)
     async for leases in in_portions(on_luns.values()):
         told += map(_adoption, _take_up(ledger, uses, leases))
-    paths.ask_again(dev for lease in ours for dev in ledger.devices.counted_for(lease.resource))
+    paths.ask_again(dev for lease in ours for dev in ledger.devices.entries.counted_for(lease.resource))
     return told
 
 
@@ -55,7 +55,7 @@ def _take_up(ledger: Ledger, uses: Uses, told: list[Lease]) -> list[Lease]:
     for held in (holdings[lease.resource] for lease in leases):
         held.uncounted = held.readopted = True  # perhaps: what an earlier daemon knew of that is gone with it
     for resource in (lease.resource for lease in new):
-        devices = ledger.devices.counted_for(resource)
+        devices = ledger.devices.entries.counted_for(resource)
         reads = holdings[resource].lease.mode is Mode.PR
         used = any(uses.permitted(dev) if reads else uses.writing(dev)[0] for dev in devices)
         make_usable(ledger, resource, NoBlocks() if is_pool(resource.lun) else InUse(boot_ns() if used else None))

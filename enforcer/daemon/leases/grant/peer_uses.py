@@ -243,7 +243,7 @@ class PeerUses:
         current = self._search is None and boot_ns() - self._asked_ns < CURRENT_S * SECOND_NS
         current &= self._all_known
         unknown = [r for r in wanted if not (current and r.lun in self._listed) and not is_node_only(r.lun)]
-        return not unknown or self._devices.alone
+        return not unknown or self._devices.other_nodes.alone
 
     async def _read(self, wanted: Collection[ResourceId], mode: Mode) -> list[_Use]:
         """Find the uses that may still last. The stack of a cluster filesystem keeps its own nodes apart."""

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from enforcer.daemon.checks.grant_reads import GrantReads
 from enforcer.daemon.checks.mark_exemptions import ANYBODY, Asker
 from enforcer.daemon.devices.guard.grips import most_specific
-from enforcer.daemon.devices.guard.lease_entries import HeldDevices
+from enforcer.daemon.devices.guard.lease_entries import LeaseEntries
 from enforcer.daemon.leases.holdings import Holdings
 from enforcer.daemon.usage.counts import Uses
 from enforcer.daemon.usage.readers import Readers
@@ -56,7 +56,7 @@ def covers(have: Mode, wanted: Mode) -> bool:
 class Sharing:
     """Looks at what is held; changes nothing."""
 
-    def __init__(self, held: Holdings, devices: HeldDevices, uses: Uses, readers: Readers | None = None) -> None:
+    def __init__(self, held: Holdings, devices: LeaseEntries, uses: Uses, readers: Readers | None = None) -> None:
         self._held, self._devices, self._uses, self._readers = held, devices, uses, readers
 
     def left_over(self, wanted: Collection[ResourceId], want: Want) -> set[ResourceId]:

@@ -77,13 +77,13 @@ class IdleLuns:
         """Without a rule that refuses, a free lease says nothing about other nodes."""
         devices = self._devices
         for lun in {r.lun for r in disk.resources}:
-            if system := next((each for each in devices.on_lun(lun) if each.system), None):
+            if system := next((each for each in devices.catalogue.on_lun(lun) if each.system), None):
                 raise _not_idle(disk, f"{system.name} {system.system}", "name a shared LUN that nothing uses")
-            tops = (each for each in devices.on_lun(lun) if each.dev not in disk.below)
-            if devices.watched(lun) or not all(devices.known[each.dev].guarding.guarded for each in tops):
+            tops = (each for each in devices.catalogue.on_lun(lun) if each.dev not in disk.below)
+            if devices.catalogue.watched(lun) or not all(devices.known[each.dev].guarding.guarded for each in tops):
                 why = "no rule enforces leases on all of it, so another node may use it"
                 raise _not_idle(disk, why, f"guard it by a rule in mode enforce; enforcer policy which {disk.path}")
-        if objection := devices.others.objection(disk):
+        if objection := devices.other_nodes.names.objection(disk):
             raise _not_idle(disk, *objection)
 
     async def _must_be_unused(self, disk: Device) -> None:
@@ -91,7 +91,7 @@ class IdleLuns:
         for resource in disk.resources:
             if held.on(resource.lun) or reservations.member(resource.lun).in_use():
                 raise _not_idle(disk, "this node uses it, or has not released its lease yet")
-            devices = [each.dev for each in self._devices.on_lun(resource.lun)]
+            devices = [each.dev for each in self._devices.catalogue.on_lun(resource.lun)]
             if doubt := await self._vacancy.doubt(resource, devices, held, wrote=False):
                 raise _not_idle(disk, doubt.why)
 

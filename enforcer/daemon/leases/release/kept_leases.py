@@ -138,7 +138,7 @@ class LeftoverMounts:
             await self._search(due)
 
     async def _compare(self, leases: Mapping[str, Lease]) -> None:
-        devices = {key: self._devices.counted_for(lease.resource) for key, lease in leases.items()}
+        devices = {key: self._devices.entries.counted_for(lease.resource) for key, lease in leases.items()}
         wanted = {dev for some in devices.values() for dev in some}
         on_host = await asyncio.to_thread(mount_points, self._disks.root, wanted)
         mounted = {key for key, some in devices.items() if not on_host.keys().isdisjoint(some)}
@@ -152,7 +152,7 @@ class LeftoverMounts:
                 await asyncio.to_thread(self._late.attempt, self._file, write)
 
     def _in_use(self, lease: Lease) -> list[DevNum]:
-        return [dev for dev in self._devices.counted_for(lease.resource) if self._devices.uses.in_use(dev)]
+        return [dev for dev in self._devices.entries.counted_for(lease.resource) if self._devices.uses.in_use(dev)]
 
     def _is_due(self, key: str) -> bool:
         ended = key in self._pids and not (self._disks.root / f"proc/{self._pids[key]}").exists()

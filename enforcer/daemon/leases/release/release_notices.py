@@ -104,7 +104,7 @@ class LettingGo:
         closed = set[DevNum]()
         while True:
             known = filter(None, map(self._devices.known.get, uses.all_noted()))
-            older = [each.device.dev for each in known if each.guarding.guarded and not self._devices.alone]
+            older = [each.device.dev for each in known if each.guarding.guarded and not self._devices.other_nodes.alone]
             await tick(max(_POLL_S, _POLL_ONE_S * len(older)) if older else ROUND_S)
             before = closed
             closed = {dev async for dev in in_portions(older) if uses.older.is_closed(dev)}
@@ -114,7 +114,7 @@ class LettingGo:
     def _use_ended(self, dev: DevNum, *, again: bool = True) -> None:
         """Without ``again``, a lease that a note lists keeps its entry: an event has told of the same end."""
         known = self._devices.known.get(dev)
-        if known is None or self._devices.alone:
+        if known is None or self._devices.other_nodes.alone:
             return
         for held in filter(None, (self._leases.of(r) for own in known.device.resources for r in own.wholes())):
             lease = held.lease
@@ -166,7 +166,7 @@ class LettingGo:
         held = self._leases.of(resource)
         if held and held.mapped is False and min(held.permits, default=0) < 0:
             return False  # a process keeps it for the tables of a start: see Request.permit_number
-        devices = self._devices.counted_for(resource)
+        devices = self._devices.entries.counted_for(resource)
         if any(map(self._leases.uses.seems_used, devices)):
             return False
         return not (held and held.uncounted and any(map(self._devices.uses.older.is_open_for_itself, devices)))

@@ -126,7 +126,7 @@ class Releases:
 
     def _has_files(self, resource: ResourceId) -> bool:
         """True if it is held, and programs or filesystems plainly have it open, or a pool keeps it."""
-        held, devices = self._held.get(resource), self._devices.counted_for(resource)
+        held, devices = self._held.get(resource), self._devices.entries.counted_for(resource)
         if held is None:
             return False
         if held.for_one_process:
@@ -172,7 +172,7 @@ class Releases:
 
     def _may_be_opened_again(self, resource: ResourceId) -> bool:
         moment_ns = 0 if is_change(resource) else MOMENT_NS  # other nodes wait for it
-        return self._uses.may_be_opened_again(self._devices.counted_for(resource), moment_ns)
+        return self._uses.may_be_opened_again(self._devices.entries.counted_for(resource), moment_ns)
 
     async def _in_its_place(self, resource: ResourceId, still_due: Callable[[], bool] = lambda: True) -> None:
         """As :meth:`try_release`, but it waits for a place. The look at all processes takes none."""
@@ -264,7 +264,7 @@ class Releases:
         async with (turns.of_volumes if is_volume(resource) else turns.of)([resource], _WORK):
             if self._held.get(resource) is not held:
                 return
-            devices = self._devices.counted_for(resource)
+            devices = self._devices.entries.counted_for(resource)
             if not held.uncounted:
                 held.uncounted = self._vacancy.needs_look(resource) or await self._part_strays(resource, held)
             if held.uncounted:
@@ -291,7 +291,9 @@ class Releases:
     async def _close(self, resource: ResourceId, held: Held, left_over: list[DevNum], place: Place | None) -> None:
         """Close the guard's table, look once more, and tell the store. Raises EnforcerError, OSError."""
         self._ledger.publish()
-        devices = self._devices.counted_for(resource)  # a grant whose request was cancelled is not published yet
+        devices = self._devices.entries.counted_for(
+            resource
+        )  # a grant whose request was cancelled is not published yet
         looked = released = False
         try:
             if left_over and await self._unopened(held, left_over, place):  # once more: nothing new passes now
@@ -315,7 +317,9 @@ class Releases:
                 self._end_pause(resource)
                 self.look_soon(pool.resource for pool in pools_in(held.lease.facts))
                 if not resource.path:  # partitions may have got other sizes under it
-                    self._devices.catalogue.unsettle(d.dev for d in self._devices.on_lun(resource.lun) if d.start)
+                    self._devices.catalogue.unsettle(
+                        d.dev for d in self._devices.catalogue.on_lun(resource.lun) if d.start
+                    )
             elif not looked:
                 self._held.happened(resource, lifecycle.Looked(unused=False))
             # sent without an answer: perhaps it is another node's by now. CLOSING until the store has said
@@ -369,7 +373,7 @@ class Releases:
         """True every few seconds at most: nothing is open, but an open seems to be under way that never ends."""
         if held.permits or self._for_pool(held) or boot_ns() - held.left_over_ns < LEFT_OVER_NS:
             return False
-        if not self._uses.in_flight(self._devices.counted_for(resource)):
+        if not self._uses.in_flight(self._devices.entries.counted_for(resource)):
             return False
         held.left_over_ns = boot_ns()
         return True
@@ -382,7 +386,7 @@ class Releases:
                 del held.permits[request]
         # Who waits for such a lease may wait for it to go, and then has a permit until its file counts as permitted.
         used = self._uses.seems_used if held.for_one_process else self._uses.busy
-        devices = self._devices.counted_for(resource)
+        devices = self._devices.entries.counted_for(resource)
         return lifecycle.is_idle(
             permits=bool(held.permits) or self._for_pool(held),
             counted=any(map(used, devices)) or any(map(self._uses.zfs_may_reopen, devices)),
@@ -418,7 +422,7 @@ class Releases:
             return
         loop = asyncio.get_running_loop()
         began_s = loop.time()
-        devices = self._devices.counted_for(resource)
+        devices = self._devices.entries.counted_for(resource)
         held.uncounted = await self._vacancy.used_uncounted(devices)
         known = filter(None, map(self._devices.known.get, devices))
         if held.uncounted and not any(each.device.in_use for each in known):

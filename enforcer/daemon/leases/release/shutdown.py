@@ -79,7 +79,7 @@ def _unused(leases: Leases, devices: Devices, *, counted: bool = False) -> list[
     for lease in held:
         if lease.resource in with_members or devices.table.pools.runs_on(lease):
             continue
-        below = devices.counted_for(lease.resource)
+        below = devices.entries.counted_for(lease.resource)
         known = [devices.known[dev].device for dev in below if dev in devices.known]
         if not any(leases.uses.busy(dev) for dev in below) and (counted or not any(d.in_use for d in known)):
             found.append(lease.resource)

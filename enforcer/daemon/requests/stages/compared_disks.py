@@ -139,7 +139,7 @@ class ComparedDisks:
         return None
 
     def _refuse(self, request: Request, device: Device, doubt: Doubt) -> Verdict:
-        request.decision = decide(self._policy.now, request.intent, self._devices.facts(device, ""))
+        request.decision = decide(self._policy.now, request.intent, self._devices.other_nodes.facts(device, ""))
         said, remedy = f"{doubt.node} may use {doubt.disk} too, because it has a disk with the same UUID", "try again"
         if doubt.is_silent:
             said += ", and is silent"

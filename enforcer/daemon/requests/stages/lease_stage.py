@@ -79,11 +79,11 @@ class LeaseStage:
         The daemon reads what other nodes publish within seconds after its start. Whoever comes earlier waits for that.
         """
         end_ns = request.deadline_ns - int(ANSWER_S * 1e9)
-        while self._devices.others.unclear(device) and not self._devices.alone:
+        while self._devices.other_nodes.names.unclear(device) and not self._devices.other_nodes.alone:
             if boot_ns() >= end_ns:
                 return f"the lease store has not reported yet whether older nodes use {device.name}", "enforcer status"
             await asyncio.sleep(LEAST_S)  # no event tells
-        return self._devices.others.objection(device)
+        return self._devices.other_nodes.names.objection(device)
 
     async def take(self, request: Request) -> Verdict | NotYet:
         """The permit with its token, or the refusal with all that is in the way."""

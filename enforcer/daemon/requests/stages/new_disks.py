@@ -107,7 +107,7 @@ class NewDisks:
         return [each for each in self._known(request) if self._may_change(each) and self._waits(each)]
 
     def _may_change(self, known: Known) -> bool:
-        peers = (self._devices.others.neighbours or ()) if known.facts.claimed_by else ()
+        peers = (self._devices.other_nodes.names.neighbours or ()) if known.facts.claimed_by else ()
         return known.facts.pending or any(each.active and each.node in known.facts.claimed_by for each in peers)
 
     def _waits(self, known: Known) -> bool:

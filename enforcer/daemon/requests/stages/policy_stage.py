@@ -51,7 +51,7 @@ def _is_path_probe(request: Request) -> bool:
 
 def _end_of_claim(devices: Devices, device: Device, default: MultiAttached) -> str:
     """Tell what ends another node's claim. A fencing helps with one of the boot, unless a third node is in the way."""
-    facts, claims = devices.facts(device, ""), devices.other_nodes.claims
+    facts, claims = devices.other_nodes.facts(device, ""), devices.other_nodes.claims
     if not (facts.claimed_by and claims):
         return ""
     node = min(facts.claimed_by)
@@ -96,7 +96,7 @@ class PolicyStage:
             return verdict
         if decision.action is PolicyVerdict.REFUSE:
             device = request.found.device if decision.multi_attached else None
-            why, remedy = (device and self._devices.others.objection(device)) or ("", "")
+            why, remedy = (device and self._devices.other_nodes.names.objection(device)) or ("", "")
             default = self._policy.now.defaults.multi_attached
             remedy = remedy or (_end_of_claim(self._devices, device, default) if device and by_default else "")
             return request.refuse(decision.source, "; ".join(filter(None, (decision.reason, why))), remedy)
@@ -115,13 +115,19 @@ class PolicyStage:
 
     def _judged(self, found: Found, decision: Decision) -> Judged:
         devices = (found.device, *found.others) if found.device else ()
-        seen = tuple((device, self._devices.seen_by(device)) for device in devices)
-        return Judged(spelling(decision.action), str(decision.mode), seen, found.problem, self._devices.alone)
+        seen = tuple((device, self._devices.other_nodes.seen_by(device)) for device in devices)
+        return Judged(
+            spelling(decision.action), str(decision.mode), seen, found.problem, self._devices.other_nodes.alone
+        )
 
     def _strictest(self, request: Request) -> Decision:
         """The strictest decision over all devices of the set. What has to be leased becomes the request's device."""
         policy, intent, found = self._policy.now, request.intent, request.found
-        facts = self._devices.facts(found.device, found.problem) if found.device else Facts(unresolved=found.problem)
+        facts = (
+            self._devices.other_nodes.facts(found.device, found.problem)
+            if found.device
+            else Facts(unresolved=found.problem)
+        )
         of_map = self._guarding_of_map(request)
         decision = self._decide(policy, intent, facts, found, of_map)
         if not found.others or found.device is None:
@@ -129,7 +135,7 @@ class PolicyStage:
         resources = set(found.device.resources if decision.action is not PolicyVerdict.PERMIT else ())
         beside = decision.beside_writer
         for device in found.others:
-            facts = self._devices.facts(device, device.problem)
+            facts = self._devices.other_nodes.facts(device, device.problem)
             other = self._decide(policy, replace(intent, dev=device.dev, device=device), facts, found, of_map)
             if other.action is not PolicyVerdict.PERMIT:
                 resources |= set(device.resources)
@@ -159,13 +165,17 @@ class PolicyStage:
             return None
         # A map without a disk has no guard of its own, and a guarded one has come to lie on it without a lease.
         diskless = known is not None and not known.device.resources
-        above = self._guarding_in_use(each.dev for each in self._devices.above(named.dev)) if diskless else None
+        above = (
+            self._guarding_in_use(each.dev for each in self._devices.catalogue.above(named.dev)) if diskless else None
+        )
         if load is None:
             return strictest_guard([above, self._guarding_in_use([named.dev])])
         if above is None and load.passive and (known is None or not known.device.below):
             return None  # its first table: whoever opens it is judged
         coming = load.as_rules_see_it(named)
-        return strictest_guard([above, guards(self._policy.now, coming, self._devices.facts(coming, coming.problem))])
+        return strictest_guard(
+            [above, guards(self._policy.now, coming, self._devices.other_nodes.facts(coming, coming.problem))]
+        )
 
     def _guarding_in_use(self, maps: Iterable[DevNum]) -> Guarding | None:
         """Find the strictest guard of those in use. One that only says that a map is unknown means no other disk."""

@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 
 from enforcer.daemon.checks.caches import CACHES
-from enforcer.daemon.devices.catalogue import KnownDevices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.leases.grant.sharing import STALE_READER, UMOUNT_FIRST, Want
 from enforcer.daemon.leases.leases import PERMIT_NS, Leases
 from enforcer.daemon.requests.request import GO_ON, Request, Stage
@@ -33,7 +33,7 @@ class ReaderStage:
     def __init__(
         self,
         leases: Leases,
-        devices: KnownDevices,
+        devices: Catalogue,
         disks: DiskAccess,
         leasing: Sequence[Stage],
         replicas: ReplicaFlags | None = None,

@@ -115,10 +115,10 @@ class Resolver:
         request_clock.step(("the identity of {}", dev))
         self._devices.new_maps.note_use(dev)
         async with self._looks.turn(last=self._paths.had_no_path(dev)):
-            (device,) = await self._devices.find([dev])
+            (device,) = await self._devices.scanner.find([dev])
         while device.late and request_clock.left_s() > _AGAIN_S:
             await asyncio.sleep(_AGAIN_S)  # no event tells, and no thread of this request waits
-            (device,) = await self._devices.find([dev])
+            (device,) = await self._devices.scanner.find([dev])
         found = replace(found, dev=dev, device=device, problem=device.problem)
         if request.kind is not UseKind.MOUNT or device.problem or device.error_table:
             return found
@@ -129,7 +129,7 @@ class Resolver:
         if self._local is not None:
             await self._local.before_mount(dev)
         found = replace(found, retired=beside.retired)
-        return replace(found, problem=beside.problem, others=await self._devices.find(beside.devices))
+        return replace(found, problem=beside.problem, others=await self._devices.scanner.find(beside.devices))
 
     async def _behind(self, tid: int, path: bytes) -> DevNum | None:
         """The device that a path means to its caller, if that can be told in time.
@@ -191,7 +191,7 @@ class Resolver:
             outdated = known is None or known.device.problem or known.is_unstarted_array or volume_name(known.device)
             if dev is not None and (outdated or dev in self._devices.classifier.withheld):
                 request_clock.step(("the identity of {}", dev))
-                await self._devices.find([dev])
+                await self._devices.scanner.find([dev])
                 known = self._devices.known.get(dev)
             if known and known.device.lacks_disk and is_raid(named or table) and mapped and dev in mapped.below:
                 continue  # LVM reloads a mirror with its lost leg to repair it. That leg is open, and keeps its leases
@@ -229,7 +229,7 @@ class Resolver:
             (each.path, each.dev or (sources.resolve(entry.tid, each.path) if each.path else None))
             for each in dmtable.lower_devices(table)
         ]
-        return table, named, self._devices.map_of(named or table), lower
+        return table, named, self._devices.scanner.map_of(named or table), lower
 
     async def _strays(self, table: dmtable.DmTable, piece: Device | None, disk: Device) -> str:
         """Why a piece of a multipath map would lie elsewhere than the partition table has it, or "".

@@ -50,7 +50,7 @@ def test_a_map_with_another_table_is_compared_again_with_the_same_group(vg):
     assert not old(vg)
     vg.node.add(volume(X, 300, 10))
     assert old(vg) == {"vg/x"}
-    vg.node.devices.forget(X)
+    vg.node.devices.classifier.forget(X)
     assert not old(vg)
 
 
@@ -136,7 +136,7 @@ def test_a_look_on_request_does_not_disturb_the_look_of_a_round(vg, monkeypatch)
         first = asyncio.create_task(vg.volumes.old_maps.look())
         await reading.wait()
         for dev in (X, Y):
-            vg.node.devices.forget(dev)
+            vg.node.devices.classifier.forget(dev)
         asyncio.get_running_loop().call_soon(go_on.set)
         await asyncio.gather(vg.volumes.old_maps.look(), first)
         assert not vg.volumes.old_maps.names

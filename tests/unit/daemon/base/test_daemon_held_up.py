@@ -47,7 +47,7 @@ def test_the_gate_is_in_force_and_the_daemon_ready_although_a_look_at_all_proces
             assert lab.gate.enforces and not starting.done()
             pass_s(6)
             parts = await starting
-            assert parts.devices.used_uncounted([]), "whatever is held may be in use, so it is kept"
+            assert parts.devices.uses.used_uncounted([]), "whatever is held may be in use, so it is kept"
             over.set()
 
     run(scenario())

@@ -307,7 +307,7 @@ def test_an_unguarded_partition_beside_a_released_one_is_opened_only_for_a_reade
 
     off = Rule("off", SAN.on, RuleMode.OFF, Match(device=(str(A1),)))
     node.policy = Policy(rules=(off, SAN), generation=8)
-    node.devices.classify(PART)
+    node.devices.scanner.classify(PART)
     node.openers[PART] = readers
     run(scenario())
     assert (node.disks.times(Does.DROP, PART), node.disks.times(Does.DROP, PART2)) == (readers, 1)

@@ -338,7 +338,7 @@ def test_two_callers_of_one_disk_take_turns_and_are_both_refused(node: Node) -> 
 def test_a_disk_that_is_deleted_during_its_grant_does_not_return_under_a_usable_lease(node: Node) -> None:
     async def delete(call: str) -> None:
         if call == "acquire":
-            node.devices.forget(node.there.pop(SECOND).dev)
+            node.devices.classifier.forget(node.there.pop(SECOND).dev)
 
     async def story() -> None:
         disk, node.store.during = node.there[SECOND], delete

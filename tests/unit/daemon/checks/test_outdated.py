@@ -66,7 +66,7 @@ class Standby(Machine):
             deadline=False,
             outdated=self.stacks,
         )
-        self.devices.rescan()
+        self.devices.scanner.rescan()
         self.devices.uses.older.begin(self.disks.is_open)
         self.watch = OutdatedWatch(self.stacks, self.devices, self.tables, self.disks, ME, lambda *_: None)
 
@@ -163,7 +163,7 @@ def test_under_a_lease_of_the_whole_disk_the_kernel_passes_only_the_plain_volume
     standby.thin_pool()
     standby.map(4, "vg-plain", lv_uuid("x"), "linear", "sda")
     standby.hears()
-    standby.devices.set_grips({LUN: Grip(Hold.LIVE, 8)})
+    standby.devices.entries.set_grips({LUN: Grip(Hold.LIVE, 8)})
     states = [GuardState(standby.entry(name).state).name for name in ("dm-2", "dm-3", "dm-4", "sda")]
     assert states == ["FREE", "FREE", "LIVE", "LIVE"] and standby.entry("sda").flags & GuardFlag.ASKS
     for name in ("dm-3", "dm-2"):

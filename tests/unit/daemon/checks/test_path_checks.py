@@ -67,7 +67,7 @@ class Host:
         self.leases = Leases(client, self.devices, Uses(tables, self.array), self.array, reservations, paths=paths)
         for dev in identities.devices():
             self.array.write(dev, 0, b"")
-            self.devices.classify(dev)
+            self.devices.scanner.classify(dev)
         return self
 
     async def ask(self, dev=SDA):
@@ -149,7 +149,7 @@ def test_a_path_that_returns_with_another_lun_under_a_lease_is_taken_offline(hos
     async def scenario():
         host.state("sdb").write_text("transport-offline\n")
         if older:
-            host.devices.note_use(SDA, Usage(written=True))
+            host.devices.classifier.note_use(SDA, Usage(written=True))
             assert await host.leases.take_in_use(host.devices.known[SDA].device, budget_s=LONG_S) is None
         else:
             assert isinstance(await host.ask(), Granted)
@@ -163,11 +163,11 @@ def test_a_path_that_returns_with_another_lun_under_a_lease_is_taken_offline(hos
 
 def test_a_path_whose_name_this_node_cannot_read_stays_online(host, monkeypatch):
     async def scenario():
-        host.devices.note_use(SDB, Usage(mounted_at=["/srv"]))
+        host.devices.classifier.note_use(SDB, Usage(mounted_at=["/srv"]))
         assert isinstance(await host.ask(), Granted)
         host.machine.write(host.machine.dirs["sdb"] / "device/vpd_pg83", b"\0\x83\0\x40\1")
         host.array.behind[SDB] = A
-        await host.devices.look_at([SDB])
+        await host.devices.scanner.look_at([SDB])
         assert host.devices.known[SDB].device.problem and host.devices.known[SDB].device.resources
         monkeypatch.setattr(path_checks, "OTHERS_S", LONG_S)
         assert await host.leases.paths.against(host.devices.known[SDA].device, LONG_S) is None

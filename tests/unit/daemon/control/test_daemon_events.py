@@ -82,7 +82,7 @@ def test_who_wants_only_what_is_in_use_now_is_told_that_and_let_go(mounting: Mou
 def test_a_filesystem_that_no_rule_guards_is_not_told(mounting: Mounting) -> None:
     async def scenario() -> None:
         mounting.node.policy = Policy(rules=(), defaults=Defaults(multi_attached=Defaults().implicit), generation=8)
-        mounting.node.devices.reclassify()
+        mounting.node.devices.scanner.reclassify()
         await mounting.mount(0xA)
         assert not mounting.mounts.now()
 
@@ -96,7 +96,7 @@ def test_a_filesystem_that_a_new_policy_guards_no_more_is_gone_and_comes_back(mo
         subscriber = await subscribe(mounting.news)
         for policy in (Policy((), Defaults(multi_attached=Defaults().implicit), generation=8), guarding):
             node.policy = policy
-            node.devices.reclassify()
+            node.devices.scanner.reclassify()
             await mounting.mounts.look()
         _, _, gone, back = await subscriber.next(4)
         assert (gone["event"], gone["why"]) == ("gone", "unguarded")
@@ -252,12 +252,12 @@ def test_what_was_mounted_before_enforcement_began_is_told(mounting: Mounting) -
     async def scenario() -> None:
         devices: Devices = mounting.node.devices
         mounting.attach(SECOND, "/srv/db")
-        devices.note_use(SECOND, Usage(mounted_at=["/srv/db"]))
-        devices.note_use(DISK, Usage(holders=("dm-3",)))
+        devices.classifier.note_use(SECOND, Usage(mounted_at=["/srv/db"]))
+        devices.classifier.note_use(DISK, Usage(holders=("dm-3",)))
         await mounting.mounts.look()
         (mounted,) = mounting.mounts.now()
         assert (mounted.dev, mounted.targets, mounted.since) == ("8:16", ("/srv/db",), "")
-        devices.note_use(SECOND, Usage())
+        devices.classifier.note_use(SECOND, Usage())
         await mounting.mounts.look()
         assert not mounting.mounts.now()
 
@@ -332,7 +332,7 @@ def test_what_goes_on_while_the_gate_is_loaded_anew_is_not_gone(mounting: Mounti
         await mounting.mount(0xA)
         mounting.mounts._keep()
         mounting.node.tables.supers.clear()
-        mounting.node.devices.note_use(SECOND, Usage(mounted_at=["/srv/db"]))
+        mounting.node.devices.classifier.note_use(SECOND, Usage(mounted_at=["/srv/db"]))
         mounting.start()
         await mounting.mounts.begin()
         (still,) = mounting.mounts.now()

@@ -247,7 +247,7 @@ def with_unknown_allowed(host):
 def uncounted(host):
     host.count("dm-0", 0)
     host.process(1, "systemd", 1, "dm-0")
-    host.devices.note_use(host.numbers["dm-0"], Usage(mounted_at=["/dm-0"]))
+    host.devices.classifier.note_use(host.numbers["dm-0"], Usage(mounted_at=["/dm-0"]))
 
 
 def without_room_for_the_note(host):
@@ -427,7 +427,7 @@ def cut_off(host):
 
 
 def of_an_unknown_driver(host):
-    host.devices.classify(host.numbers["sda"], replace(host.device("sda"), name="ublkb0"))
+    host.devices.scanner.classify(host.numbers["sda"], replace(host.device("sda"), name="ublkb0"))
 
 
 @pytest.mark.parametrize("kind", [of_an_array, cut_off, of_an_unknown_driver])
@@ -451,7 +451,7 @@ def test_a_lun_that_returns_needs_a_new_lease_and_has_no_use(host):
         assert await host.held() == 0
         host.disk("sdb")
         host.look()
-        assert [each.name for each in host.devices.on_lun(resource.lun)] == ["sdb"]
+        assert [each.name for each in host.devices.catalogue.on_lun(resource.lun)] == ["sdb"]
         granted = await host.use(host.device("sdb"))
         assert granted.token > token and await host.held() == 0
 

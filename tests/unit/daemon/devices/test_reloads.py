@@ -93,7 +93,7 @@ def test_no_look_frees_a_map_until_its_load_towards_a_guarded_disk_has_failed(ma
         assert await maps.load(SECOND) is Effect.PERMIT
         assert not maps.unguarded()
         maps.caller(caller)
-        await maps.node.devices.look_at([MAP, TOP])
+        await maps.node.devices.scanner.look_at([MAP, TOP])
         assert not maps.unguarded()
         maps.caller(IN_POLL)
         await until(lambda: maps.unguarded() == {MAP, TOP})
@@ -105,7 +105,7 @@ def test_a_program_that_comes_right_after_a_failed_load_finds_the_entry(maps):
     async def scenario():
         await maps.load(SECOND)
         maps.caller(IN_POLL)
-        await maps.node.devices.find([TOP])
+        await maps.node.devices.scanner.find([TOP])
         assert TOP in maps.unguarded()
 
     run(scenario())
@@ -127,7 +127,7 @@ def test_a_use_that_may_have_written_to_the_guarded_disk_stays_guarded(maps):
     async def scenario():
         await maps.load(SECOND)
         maps.has(SECOND)
-        await maps.node.devices.look_at([MAP, TOP])
+        await maps.node.devices.scanner.look_at([MAP, TOP])
         maps.has(None)
         maps.caller(IN_POLL)
         await until(lambda: not maps.node.devices.table.reloading)

@@ -72,7 +72,7 @@ def publish(
 ) -> None:
     """All that is held now, and by whom."""
     gone = dict.fromkeys(table.table.grips)
-    table.set_grips({**gone, **held}, {lun: [r for r in others if r.lun == lun] for lun in LUNS})
+    table.entries.set_grips({**gone, **held}, {lun: [r for r in others if r.lun == lun] for lun in LUNS})
 
 
 @given(resources, resources, resources)
@@ -181,7 +181,7 @@ def test_a_device_that_is_gone_but_open_goes_on_to_count(counts: abi.Ledger) -> 
     table.table._tables.ledger[one.device.dev.to_kernel()] = counts
     table.forget(one.device.dev)
     guard: Guards = table.table._tables.guard
-    assert guard == {} and table.counted_for(a) == [one.device.dev]
+    assert guard == {} and table.entries.counted_for(a) == [one.device.dev]
 
 
 @given(grips)
@@ -190,7 +190,7 @@ def test_uses_are_counted_for_exactly_one_grip(held: dict[ResourceId, Grip]) -> 
     one = known(ResourceId("wwn-a", ("p1",)))
     remember(table, one)
     publish(table, held)
-    counted = [r for r in held if table.counted_for(r)]
+    counted = [r for r in held if table.entries.counted_for(r)]
     assert counted == ([found] if (found := most_specific(held, ResourceId("wwn-a", ("p1",)))) else [])
 
 
@@ -202,7 +202,7 @@ def test_a_map_without_a_table_is_nothing_yet(node: Node) -> None:
     node.add(disk(number, "dm-7", size_bytes=4096))
     assert node.state(number) is GuardState.UNGUARDED
     node.map_of_table = number
-    node.devices.expect_table(node.devices.map_of(DmTable("late", "", None, ())))
+    node.devices.scanner.expect_table(node.devices.scanner.map_of(DmTable("late", "", None, ())))
     assert node.entry(number) is None, "a table is about to be loaded"
 
 
@@ -223,7 +223,7 @@ def test_swap_is_the_systems_unless_the_table_says_that_it_was_guarded(entry: Gu
     mine = devices(found)
     if entry is not None:
         mine.table._tables.guard.put(DevNum(8, 1).to_kernel(), abi.Guard(state=entry))
-    assert bool(mine.find_system()) is system
+    assert bool(mine.scanner.find_system()) is system
 
 
 def test_guarded_swap_is_remembered_until_it_is_off(tmp_path: Path) -> None:
@@ -235,21 +235,21 @@ def test_guarded_swap_is_remembered_until_it_is_off(tmp_path: Path) -> None:
 
     mine = devices(found, run_dir=tmp_path)
     mine.table._tables.guard.put(DevNum(8, 1).to_kernel(), abi.Guard(state=GuardState.LIVE))
-    assert not mine.find_system()
+    assert not mine.scanner.find_system()
     mine.table._tables.guard.put(DevNum(8, 1).to_kernel(), abi.Guard(state=GuardState.UNGUARDED))
-    assert not mine.find_system()
-    assert not devices(found, run_dir=tmp_path).find_system()
+    assert not mine.scanner.find_system()
+    assert not devices(found, run_dir=tmp_path).scanner.find_system()
     active.clear()
     told.append("/proc/swaps cannot be read")
-    assert not mine.find_system()
+    assert not mine.scanner.find_system()
     told.clear()
     active.append(DevNum(8, 1))
-    assert not devices(found, run_dir=tmp_path).find_system(), "nobody has seen it go off"
+    assert not devices(found, run_dir=tmp_path).scanner.find_system(), "nobody has seen it go off"
     active.clear()
     again = devices(found, run_dir=tmp_path)
-    assert not again.find_system()
+    assert not again.scanner.find_system()
     active.append(DevNum(8, 1))
-    assert again.find_system() and devices(found, run_dir=tmp_path).find_system()
+    assert again.scanner.find_system() and devices(found, run_dir=tmp_path).scanner.find_system()
 
 
 def test_no_swap_is_the_nodes_own_if_what_was_remembered_cannot_be_read(tmp_path: Path) -> None:
@@ -257,4 +257,4 @@ def test_no_swap_is_the_nodes_own_if_what_was_remembered_cannot_be_read(tmp_path
         return SystemDevices({} if guarded(DevNum(8, 1)) else {DevNum(8, 1): SWAP})
 
     (tmp_path / FILE).write_text("8:1\n8:")
-    assert not devices(found, run_dir=tmp_path).find_system()
+    assert not devices(found, run_dir=tmp_path).scanner.find_system()

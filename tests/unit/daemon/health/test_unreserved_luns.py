@@ -15,5 +15,5 @@ def test_a_shared_lun_that_the_masks_miss(tmp_path, monkeypatch, masks, missed):
     devices = make_node(tmp_path, monkeypatch).devices
     unreserved = Unreserved(devices, ReservedLuns(masks, tmp_path, "boot"))
     assert unreserved.findings() == [], "no other node sees them"
-    run(devices.set_seen_by(dict.fromkeys((A.lun, B.lun), frozenset({"node-2"}))))
+    run(devices.classifier.set_seen_by(dict.fromkeys((A.lun, B.lun), frozenset({"node-2"}))))
     assert [(each.code, each.subject) for each in unreserved.findings()] == [("lun-not-reserved", x) for x in missed]

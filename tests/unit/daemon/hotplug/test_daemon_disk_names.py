@@ -98,14 +98,14 @@ class Node:
 
 def test_a_new_disk_is_refused_until_it_was_read_and_the_next_one_who_asks_has_it_read(machine: Machine) -> None:
     node = Node(machine)
-    node.devices.rescan()
+    node.devices.scanner.rescan()
     new = DevNum(254, 48)
     machine.plain("vdd", str(new), where="pci0/virtio3")
     node.format(new)
-    assert "has not been read yet" in node.devices.classify(new).device.problem
+    assert "has not been read yet" in node.devices.scanner.classify(new).device.problem
     assert node.state(new) is GuardState.FREE, "the guard lets nobody pass meanwhile"
-    assert [str(r) for r in node.devices.resolve(new).resources] == ["given-db"]
-    run(node.devices.apply_names())
+    assert [str(r) for r in node.devices.scanner.resolve(new).resources] == ["given-db"]
+    run(node.devices.scanner.apply_names())
     assert node.devices.known[new].device.resources[0].lun == "given-db"
 
 
@@ -119,9 +119,9 @@ def test_a_disk_that_hangs_is_refused_and_holds_up_neither_the_loop_nor_other_di
     answers = node.disks.hang(Does.READ, VDB)
 
     async def life() -> None:
-        await asyncio.to_thread(node.devices.rescan)
+        await asyncio.to_thread(node.devices.scanner.rescan)
         assert "cannot be read" in node.devices.known[VDB].device.problem
-        assert node.state(VDB) is GuardState.FREE and node.devices.lost() == [VDB]
+        assert node.state(VDB) is GuardState.FREE and node.devices.uses.lost() == [VDB]
         assert node.devices.known[VDC].device.resources[0].lun == "given-db"
         looking = asyncio.create_task(node.naming.run())
         answers.set()

@@ -76,7 +76,7 @@ def test_a_device_that_went_while_it_was_looked_at_stays_unknown(node: Node) -> 
             hotplug.look_soon(NEW)
             await until(slow.seen.is_set)
             del node.there[NEW]
-            node.devices.forget(NEW)
+            node.devices.classifier.forget(NEW)
             slow.go_on.set()
             comes(node, disk(SECOND, "sdb", B, system="holds /usr"))
             hotplug.look_soon(SECOND)  # looked at after the other
@@ -91,7 +91,7 @@ def test_who_wants_to_use_a_disk_is_judged_by_the_one_that_has_the_number_now(no
 
     async def scenario() -> None:
         comes(node, disk(NEW, "sdd"))
-        finding = asyncio.create_task(node.devices.find([NEW]))
+        finding = asyncio.create_task(node.devices.scanner.find([NEW]))
         await until(slow.seen.is_set)
         comes(node, disk(NEW, "sde", ResourceId("wwn-e")))
         slow.go_on.set()
@@ -109,17 +109,17 @@ def test_a_slow_look_does_not_undo_what_is_known_since(node: Node, newer: str) -
     slow = SlowLook(node, MAP)
 
     async def scenario() -> None:
-        looking = asyncio.create_task(node.devices.look_at([MAP]))
+        looking = asyncio.create_task(node.devices.scanner.look_at([MAP]))
         await until(slow.seen.is_set)
-        node.devices.expect_table(node.there[MAP])
+        node.devices.scanner.expect_table(node.there[MAP])
         comes(node, disk(MAP, "dm-9", B, below=(SECOND,), size_bytes=1 << 20))
         if newer == "a request":
-            await node.devices.find([MAP])
+            await node.devices.scanner.find([MAP])
         slow.go_on.set()
         await looking
-        await node.devices.judge_again()  # the policy is reloaded
+        await node.devices.classifier.judge_again()  # the policy is reloaded
         assert node.entry(MAP) is None or node.state(MAP) is GuardState.FREE
-        await node.devices.look_at([MAP])
+        await node.devices.scanner.look_at([MAP])
         assert node.state(MAP) is GuardState.FREE
 
     run(scenario())
@@ -139,7 +139,7 @@ def test_a_device_that_comes_while_all_are_listed_stays_known(node: Node) -> Non
 
     async def scenario() -> None:
         async with listening(node) as hotplug:
-            looking = asyncio.create_task(node.devices.look_again())
+            looking = asyncio.create_task(node.devices.scanner.look_again())
             await until(listed.is_set)
             comes(node, disk(NEW, "sdd", ResourceId("wwn-d")))
             hotplug.look_soon(NEW, added=True)
@@ -147,8 +147,8 @@ def test_a_device_that_comes_while_all_are_listed_stays_known(node: Node) -> Non
             del node.there[SECOND]
             go_on.set()
             await looking
-            assert node.state(NEW) is GuardState.FREE and "wwn-d" in node.devices.luns()
-            await node.devices.look_again()
+            assert node.state(NEW) is GuardState.FREE and "wwn-d" in node.devices.publication.luns()
+            await node.devices.scanner.look_again()
             assert SECOND not in node.devices.known
 
     run(scenario())

@@ -45,7 +45,7 @@ def test_the_scsi_node_takes_the_name_of_virtio_blk_too_while_another_node_has_i
         theirs = node.store.hold(ResourceId(SERIAL))
         denied = await node.refused(node.devices.known[SDA].device)
         assert [b.lease for b in denied.blocking] == [theirs]
-        assert node.devices.seen_by(node.devices.known[SDA].device) == {OTHER.node}
+        assert node.devices.other_nodes.seen_by(node.devices.known[SDA].device) == {OTHER.node}
 
     run(scenario())
 
@@ -58,7 +58,7 @@ def test_among_scsi_nodes_the_wwn_is_its_only_name(node: Node, scsi: Machine) ->
         turn = begin(node, scsi, another)
         await turn.go()
         device = node.devices.known[SDA].device
-        assert device.resources == (ResourceId(WWN),) and not node.devices.seen_by(device)
+        assert device.resources == (ResourceId(WWN),) and not node.devices.other_nodes.seen_by(device)
 
     run(scenario())
 
@@ -70,8 +70,8 @@ def test_the_node_with_virtio_blk_knows_that_the_disk_is_shared(node: Node, scsi
     async def scenario() -> None:
         theirs = begin(node, scsi)
         await theirs.go()
-        turn = begin(node, machine, node.devices.published())
+        turn = begin(node, machine, node.devices.publication.published())
         await turn.go()
-        assert node.devices.seen_by(node.devices.known[VDB].device) == {OTHER.node}
+        assert node.devices.other_nodes.seen_by(node.devices.known[VDB].device) == {OTHER.node}
 
     run(scenario())

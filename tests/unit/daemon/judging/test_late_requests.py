@@ -27,15 +27,17 @@ def test_a_late_request_for_a_deleted_disk_does_not_keep_it_among_the_disks_of_i
         await in_use(host, bare)
         (resource,) = host.device("sda").resources
         host.delete("sda")
-        (asked,) = await host.devices.find([host.numbers["sda"]])
+        (asked,) = await host.devices.scanner.find([host.numbers["sda"]])
         assert asked.problem and asked.resources == (resource,)
         host.disk("sdb")
         host.disks.write(host.number("sdb"), 0, b"")
-        await host.devices.look_at([host.number("sdb")])  # as for its event: a look at all would find the other gone
+        await host.devices.scanner.look_at(
+            [host.number("sdb")]
+        )  # as for its event: a look at all would find the other gone
         host.count("sda", 0)
         assert await host.held() == 0
         host.devices.classifier.forget_closed()
-        assert [disk.name for disk in host.devices.exactly(resource)] == ["sdb"]
+        assert [disk.name for disk in host.devices.catalogue.exactly(resource)] == ["sdb"]
 
     run(scenario())
 
@@ -54,7 +56,7 @@ def test_a_late_request_for_a_disk_that_is_being_deleted_does_not_free_its_lease
         if restarts:
             await restart(host)
             await UncountedUses(host.devices, host.leases.uses, host.disks).find()
-        await host.devices.find([host.numbers["sda"]])
+        await host.devices.scanner.find([host.numbers["sda"]])
         assert await host.held() == 1
         shutil.rmtree(hardware)
         assert await host.held() == 0

@@ -180,7 +180,7 @@ def test_the_requests_of_a_burst_look_at_their_devices_one_at_a_time(court, monk
     monkeypatch.setattr(newest_first, "LONGEST_S", LONG_S)
     monkeypatch.setattr(newest_first, "MOST_WAIT_S", LONG_S)
     node, looking, at_once = court.node, [], []
-    find = node.devices.find
+    find = node.devices.scanner.find
 
     async def counted(devices):
         looking.extend(devices)
@@ -194,5 +194,5 @@ def test_the_requests_of_a_burst_look_at_their_devices_one_at_a_time(court, monk
         await asyncio.gather(*(stage.find(Request.of(mount())) for _ in range(20)))
         assert max(at_once) == 1
 
-    monkeypatch.setattr(node.devices, "find", counted)
+    monkeypatch.setattr(node.devices.scanner, "find", counted)
     run(scenario())

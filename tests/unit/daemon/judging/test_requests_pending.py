@@ -70,7 +70,7 @@ class Kernel:
             namespaces=stage.namespaces,
             compared_disks=stage,
         )
-        judge = AnswerInTime(stages, nothing, policy, devices, "etcd")
+        judge = AnswerInTime(stages, nothing, policy, devices.catalogue, "etcd")
         tables: Any = SimpleNamespace(asks=self.table)
         leases: Any = SimpleNamespace(permit_over=self.over.append)
         recorder: Any = SimpleNamespace(noticed=self.began_to_read.append, verdict=self.record)

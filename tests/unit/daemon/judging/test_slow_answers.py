@@ -388,10 +388,10 @@ async def test_a_named_lease_waits_for_a_joining_that_begins_while_it_asks(court
 def test_a_request_looks_again_only_at_a_device_that_is_late(court: Court, monkeypatch, problem: str, late: bool):
     devices = court.node.devices
     looks = [[replace(court.node.there[SECOND], problem=problem, late=late)]]
-    find = devices.find
+    find = devices.scanner.find
 
     async def first_with_a_problem(numbers):
         return looks.pop() if looks else await find(numbers)
 
-    monkeypatch.setattr(devices, "find", first_with_a_problem)
+    monkeypatch.setattr(devices.scanner, "find", first_with_a_problem)
     assert (court.judge(mount())[1].effect is Effect.PERMIT) is late

@@ -42,12 +42,12 @@ class Kubelet:
         self._ro.write_text("0\n")
         self.mounts()
         self.flags = self.new_flags()
-        self.stage = PodStage(self.find, node.devices, self.flags, node.disks)
+        self.stage = PodStage(self.find, node.devices.catalogue, self.flags, node.disks)
         court.pods = PodStages(self.stage.recognise, self.stage.share, probe=self.stage.probe)
 
     def new_flags(self):
         node = self.node
-        return LentFlags(node.devices, node.leases.uses, node.leases.readers, node.disks, node.sysfs)
+        return LentFlags(node.devices.catalogue, node.leases.uses, node.leases.readers, node.disks, node.sysfs)
 
     async def find(self, paths):
         self.asked.append(paths)
@@ -213,7 +213,7 @@ def test_a_lease_follows_its_pods_and_keeps_the_name_of_one_that_is_gone(court, 
     async def note(resources, facts):
         noted.append((resources, facts["pod"]))
 
-    notes = PodNotes(kubelet.find, note, node.devices, node.leases, node.disks)
+    notes = PodNotes(kubelet.find, note, node.devices.catalogue, node.leases, node.disks)
     court.judge(mount())
     for pod in ("db", "db", "next", "deleted"):
         kubelet.mounts(f"{SECOND} / {PATH}/{pod} rw - ext4 /dev/sdb rw")

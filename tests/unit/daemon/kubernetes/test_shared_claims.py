@@ -52,7 +52,7 @@ def test_the_claim_of_another_filesystem_is_a_use_at_once(tmp_path):
 def test_the_claim_ends_the_note_of_an_earlier_mount_but_not_of_a_writer(court, writers):
     """A slow look may have seen that mount. With its note, the new one would get no reservation."""
     node = court.node
-    node.devices.note_use(SECOND, Usage(mounted_at=["/srv"], writers=writers))
+    node.devices.classifier.note_use(SECOND, Usage(mounted_at=["/srv"], writers=writers))
     node.tables.uses.put(FILE, abi.Use(dev=SECOND.to_kernel(), since_ns=5, flags=abi.UseFlag.EARLY))
     node.tables.writers.put(SECOND.to_kernel(), abi.Writers(mount_file=FILE, mounter=CALLER))
     court.judge(mount(op=abi.Op.SB_ALLOC, fstype=b"btrfs", syscall_nr=431))

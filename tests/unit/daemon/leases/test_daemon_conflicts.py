@@ -91,7 +91,7 @@ def test_a_use_that_ended_during_the_look_is_no_conflict_and_takes_no_lease(turn
     closing_during_each_look(turn.node, monkeypatch, ends=True)
     run(turn.go(3))
     assert turn.kinds == [] and turn.wall.posts == 0 and "acquire" not in turn.node.store.calls
-    assert not turn.node.devices.used_uncounted([SECOND])
+    assert not turn.node.devices.uses.used_uncounted([SECOND])
 
 
 def test_files_that_are_closed_all_the_time_hide_no_real_use(turn: Turn, monkeypatch) -> None:

@@ -102,7 +102,7 @@ def test_a_count_that_goes_down_during_the_look_is_not_written_off(node: Node) -
 def test_uses_that_nobody_counted_are_looked_for(node: Node) -> None:
     async def scenario() -> None:
         node.used[SECOND] = Usage(mounted_at=["/srv"])
-        node.devices.note_use(SECOND, Usage(mounted_at=["/srv"]))
+        node.devices.classifier.note_use(SECOND, Usage(mounted_at=["/srv"]))
         assert await node.leases.take_in_use(node.devices.known[SECOND].device, budget_s=LONG_S) is None
         for _ in range(3):
             await node.leases.release_unused()
@@ -159,7 +159,7 @@ def test_who_writes_uncounted_keeps_a_lease_that_was_refused_or_is_just_taken_up
 
     async def scenario() -> None:
         node.used[SECOND] = Usage(writers=[Writer(1, "qemu")])
-        node.devices.note_use(SECOND, Usage(claimed=True))
+        node.devices.classifier.note_use(SECOND, Usage(claimed=True))
         node.disks.fail(Does.DROP, SECOND, TimeoutError())
         assert await node.leases.take_in_use(node.devices.known[SECOND].device, budget_s=LONG_S) is not None
         node.disks.first.clear()
@@ -167,7 +167,7 @@ def test_who_writes_uncounted_keeps_a_lease_that_was_refused_or_is_just_taken_up
         assert node.store.ours()
         if restarts:
             node.build()  # the next daemon
-            node.devices.note_use(SECOND, Usage(claimed=True))
+            node.devices.classifier.note_use(SECOND, Usage(claimed=True))
             await node.leases.adopt()
         await _kept_until_it_is_over(node)
 

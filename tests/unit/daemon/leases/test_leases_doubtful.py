@@ -75,7 +75,7 @@ def test_a_lease_that_promises_a_reservation_is_not_usable_without_one(node: Nod
     async def scenario() -> None:
         node.store.records[B, ME.node] = replace(node.store.hold(B, ME), guarantee=Guarantee.RESERVATION)
         assert "its reservation" in (await node.refused(node.there[SECOND])).reason
-        node.devices.note_use(SECOND, Usage(mounted_at=["/srv"]))
+        node.devices.classifier.note_use(SECOND, Usage(mounted_at=["/srv"]))
         node.leases.mark_uncounted(node.devices.known[SECOND].device)
         assert node.state(SECOND) is GuardState.FREE
 

@@ -35,7 +35,7 @@ def test_a_map_in_use_that_loses_its_paths_keeps_the_lease(node: Node, problem: 
         node.leases.permit_over(1)
         for gone in (SECOND, PATH2):
             del node.there[gone]
-            node.devices.forget(gone)
+            node.devices.classifier.forget(gone)
         node.add(disk(MAP, "dm-9", size_bytes=1 << 20, problem=problem))
         await node.leases.release_unused()
         assert node.store.ours() and node.state(MAP) is not GuardState.UNGUARDED
@@ -47,11 +47,11 @@ def test_a_map_that_was_in_use_before_keeps_the_lease_without_its_paths(node: No
     async def scenario() -> None:
         multipath(node)
         node.used[MAP] = Usage(mounted_at=["/srv"])
-        node.devices.note_use(MAP, Usage(mounted_at=["/srv"]))
+        node.devices.classifier.note_use(MAP, Usage(mounted_at=["/srv"]))
         assert await node.leases.take_in_use(node.devices.known[MAP].device, budget_s=LONG_S) is None
         for gone in (SECOND, PATH2):
             del node.there[gone]
-            node.devices.forget(gone)
+            node.devices.classifier.forget(gone)
         node.add(disk(MAP, "dm-9", size_bytes=1 << 20))
         node.pass_s(6)
         await node.leases.release_unused()
@@ -170,7 +170,7 @@ def test_a_release_that_the_store_does_not_answer_is_shown_as_the_reason(node):
 def test_a_disk_that_is_gone_is_forgotten_at_its_last_close(node):
     node.count(SECOND, uses=1)
     del node.there[SECOND]
-    node.devices.forget(SECOND)
+    node.devices.classifier.forget(SECOND)
     assert SECOND in node.devices.known
     node.count(SECOND, uses=0)
     node.leases.use_ended(SECOND)
@@ -194,7 +194,7 @@ def test_a_map_gets_a_path_without_a_lease_unless_a_use_has_none(node, used, use
         if use == "leased":
             await node.take(node.there[used])
         if use == "found":
-            node.devices.note_use(used, Usage(mounted_at=["/srv"]))
+            node.devices.classifier.note_use(used, Usage(mounted_at=["/srv"]))
         node.count(used, uses=int(use in ("leased", "counted")))
         assert await carries(node, PATH2) is answer
 

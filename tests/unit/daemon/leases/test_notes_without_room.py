@@ -33,7 +33,7 @@ def test_the_event_numbers(run_dir: Path) -> None:
 
 def test_the_leases_that_the_host_has_had_mounted(run_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def start() -> kept_leases.LeftoverMounts:
-        devices = Mock(counted_for=lambda _: [DevNum(8, 16)])
+        devices = Mock(entries=Mock(counted_for=lambda _: [DevNum(8, 16)]))
         return kept_leases.LeftoverMounts(Mock(), devices, Mock(), Mock(), run_dir / "mounted-on-host")
 
     monkeypatch.setattr(kept_leases, "mount_points", lambda *_: {DevNum(8, 16): ["/srv"]})

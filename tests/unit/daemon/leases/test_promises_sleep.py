@@ -36,7 +36,9 @@ class Machine:
         self.said = ""
 
     def daemon(self, *, adopted=True):
-        return Promises(self.node.devices, self.run_dir, store=StoreState(adopted=adopted), root=self.node.sysfs)
+        return Promises(
+            self.node.devices.catalogue, self.run_dir, store=StoreState(adopted=adopted), root=self.node.sysfs
+        )
 
     def script(self, when, usual="run"):
         text = SHIPPED["/usr/lib/enforcer/sleep"].text.replace("/run/enforcer", str(self.place / usual))

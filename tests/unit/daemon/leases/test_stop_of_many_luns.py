@@ -24,7 +24,7 @@ def reads_of_all_uses(root: Path, count: int) -> int:
     def on_lun(lun):
         return [each for each in lost if each.resources[0].lun == lun]
 
-    devices = SimpleNamespace(known={}, on_lun=on_lun, beside_volumes=on_lun)
+    devices = SimpleNamespace(known={}, catalogue=SimpleNamespace(on_lun=on_lun, beside_volumes=on_lun))
     uses, disks = SimpleNamespace(writers=writers, writing=lambda _: (1,)), Disks(root)
     raw_users = RawUsers(devices, disks, root, writers, print, lambda _, device: cut.append(device))
     stopper = UseStopper(devices, uses, disks, raw_users, lambda *_: None, print)

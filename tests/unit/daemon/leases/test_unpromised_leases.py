@@ -23,7 +23,7 @@ from enforcer.storage.usage.scan import Usage
 @pytest.fixture(params=[Guarantee.CUT, Guarantee.WATCHDOG])
 def full(node: Node, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Node]:
     """A node with a full /run. It holds A1, and has not heard of its grant of B."""
-    node.tell = Promises(node.devices, tmp_path, store=StoreState(adopted=True), root=node.sysfs).tell
+    node.tell = Promises(node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs).tell
     run(node.hold(node.there[PART]))
     node.store.hold(B, ME, guarantee=request.param)
     with mock.patch.object(atomic_file, "write", side_effect=OSError(errno.ENOSPC, "No space left on device")):
@@ -72,7 +72,7 @@ def test_a_use_keeps_its_adopted_lease_and_the_keeper_sees_it(full: Node, is_cou
     full.count(SECOND, uses=int(is_counted))
     full.build()
     if not is_counted:
-        full.devices.note_use(SECOND, Usage(mounted_at=["/srv"]))
+        full.devices.classifier.note_use(SECOND, Usage(mounted_at=["/srv"]))
     run(full.leases.adopt())
     for _ in range(2):
         assert used(full.tables, cut=lambda: frozenset(full.there) - {SECOND})

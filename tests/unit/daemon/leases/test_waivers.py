@@ -35,7 +35,7 @@ def writers(court: Court, node: Node) -> set[DevNum]:
     node.sessions = True
     node.session_until_ns = FOR_EVER
     node.build()
-    run(node.devices.set_seen_by({}))
+    run(node.devices.classifier.set_seen_by({}))
     node.disks.is_live = is_live
     return found
 
@@ -109,7 +109,7 @@ def test_a_writer_on_a_disk_gives_its_partition_no_waiver(court: Court, node: No
 def test_a_conflict_stays_refused(court: Court, node: Node, writers: set[DevNum]) -> None:
     _adopt(node)
     writers.add(SECOND)
-    node.devices.set_double({B: "in use on two nodes"})
+    node.devices.entries.set_double({B: "in use on two nodes"})
     _lose_store(node)
     assert not node.disks.is_live(SECOND)
     assert not _permitted(court)
@@ -141,7 +141,7 @@ def test_a_use_from_before_the_gate_has_the_waiver_while_it_can_write(
     court: Court, node: Node, writers: set[DevNum]
 ) -> None:
     mounted = node.used[SECOND] = Usage(mounted_at=["/srv"])
-    node.devices.note_use(SECOND, mounted)
+    node.devices.classifier.note_use(SECOND, mounted)
     assert run(node.leases.take_in_use(node.devices.known[SECOND].device, budget_s=5)) is None
     _lose_store(node)
     assert _permitted(court)
@@ -167,8 +167,8 @@ def test_no_word_tells_whether_a_use_from_before_the_gate_writes(
     court: Court, node: Node, writers: set[DevNum], place: str, read_only: bool
 ) -> None:
     used = node.used[SECOND] = Usage(mounted_at=[place], read_only=read_only)
-    node.devices.note_use(SECOND, replace(used, read_only=not read_only))
-    node.devices.note_use(SECOND, used)  # a remount
+    node.devices.classifier.note_use(SECOND, replace(used, read_only=not read_only))
+    node.devices.classifier.note_use(SECOND, used)  # a remount
     device = node.devices.known[SECOND].device
     assert device.used_by_mount and node.tables.unwritten.get(SECOND.to_kernel()) is None
     assert run(node.leases.take_in_use(device, budget_s=5)) is None

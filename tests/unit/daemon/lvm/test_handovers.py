@@ -65,7 +65,7 @@ def test_a_disk_from_before_the_daemon_is_neither_looked_for_nor_offered_with_an
     async def scenario():
         await side.use(X)
         await side.use(PART)
-        node.devices.note_use(PART, Usage(mounted_at=["/srv"]))
+        node.devices.classifier.note_use(PART, Usage(mounted_at=["/srv"]))
         monkeypatch.setattr(node.disks, "uses", lambda: looks.append(1) or {})
         side.other_says(resource("x"), LISTENS)
         await side.round()
@@ -77,7 +77,7 @@ def test_a_disk_from_before_the_daemon_is_neither_looked_for_nor_offered_with_an
 def test_a_slow_look_at_all_processes_holds_up_no_round(side, monkeypatch):
     async def scenario():
         await side.use(X)
-        side.node.devices.note_use(X, Usage(claimed=True))
+        side.node.devices.classifier.note_use(X, Usage(claimed=True))
         side.answers.clear()
         monkeypatch.setattr(side.node.disks, "uses", lambda: side.answers.wait(LONG_S) and {})
         side.other_says(resource("x"), LISTENS)
@@ -148,7 +148,7 @@ def test_a_disk_that_the_kernel_has_used_since_before_the_daemon_is_not_handed_o
     node.used = {SECOND: Usage(writers=[Writer(7, "kvm")], **beside)}
 
     async def scenario():
-        node.devices.note_use(SECOND, Usage(claimed=True))
+        node.devices.classifier.note_use(SECOND, Usage(claimed=True))
         assert await node.leases.take_in_use(node.devices.known[SECOND].device, budget_s=LONG_S) is None
         side.other_says(B, LISTENS)
         await side.round()
@@ -164,7 +164,7 @@ def test_the_paths_of_a_map_are_no_writers_of_a_guest_that_began_before_the_daem
     node.used = {MAP: Usage(writers=[Writer(7, "kvm")])} | {dev: Usage(holders=["dm-9"]) for dev in node.carriers}
 
     async def scenario():
-        node.devices.note_use(MAP, Usage(claimed=True))
+        node.devices.classifier.note_use(MAP, Usage(claimed=True))
         assert await node.leases.take_in_use(node.devices.known[MAP].device, budget_s=LONG_S) is None
         side.other_says(B, LISTENS)
         await side.round()
@@ -413,7 +413,7 @@ def test_a_write_of_the_source_after_one_of_the_heir_is_a_conflict(side, dev, ow
     notices = []
     conflicts = Conflicts(
         NoBoard(),
-        side.node.devices,
+        side.node.devices.entries,
         ME,
         lambda *notice: notices.append(notice),
         in_handovers=side.volumes.double_writes.found,
@@ -450,7 +450,7 @@ def test_the_record_of_another_boot_with_this_name_counts_and_is_left_alone(side
     twin = DoubleUse(ME.node, "boot-0", B, "sdb is mounted at /srv", (OTHER.node,))
     mine = {r: replace(twin, boot_id=ME.boot_id, resource=r) for r in own}
     conflicts = Conflicts(
-        board, side.node.devices, ME, lambda *notice: notices.append(notice), in_handovers=lambda: mine
+        board, side.node.devices.entries, ME, lambda *notice: notices.append(notice), in_handovers=lambda: mine
     )
 
     async def scenario():

@@ -168,12 +168,12 @@ def test_the_leases_of_a_command_that_names_many_volumes_are_not_each_compared_w
             return super().__getattribute__(name)
 
     named = [inside(B, f"lv-{number}", CHANGE) for number in range(200)]
-    vg.node.devices.set_grips(dict.fromkeys((inside(B, METADATA), *named), Counted(Hold.LIVE, 7)))
+    vg.node.devices.entries.set_grips(dict.fromkeys((inside(B, METADATA), *named), Counted(Hold.LIVE, 7)))
     Counted.looks = 0
-    assert all(vg.node.devices.counted_for(each) == [SECOND] for each in named)
+    assert all(vg.node.devices.entries.counted_for(each) == [SECOND] for each in named)
     assert Counted.looks < 10 * len(named)
-    vg.node.devices.set_grips({inside(B, METADATA): None})
-    assert vg.node.devices.counted_for(named[0]) == []
+    vg.node.devices.entries.set_grips({inside(B, METADATA): None})
+    assert vg.node.devices.entries.counted_for(named[0]) == []
 
 
 def test_a_disk_whose_maps_are_gone_does_not_cover_the_next_use_of_a_volume(vg):
@@ -215,8 +215,8 @@ def test_an_adoption_gives_no_sectors_back_to_a_lease_whose_shrinking_may_still_
 @pytest.mark.parametrize("disk", [B, ResourceId("wwn-not-seen-here")])
 def test_an_open_disk_keeps_the_lease_of_a_change_after_the_metadata_was_granted_anew(vg, disk):
     change = inside(disk, "lv-x", CHANGE)
-    vg.node.devices.set_grips({change: Grip(Hold.LIVE, 7), inside(B, METADATA): Grip(Hold.LIVE, 8)})
-    assert vg.node.devices.counted_for(change) == [SECOND]
+    vg.node.devices.entries.set_grips({change: Grip(Hold.LIVE, 7), inside(B, METADATA): Grip(Hold.LIVE, 8)})
+    assert vg.node.devices.entries.counted_for(change) == [SECOND]
 
 
 @pytest.mark.parametrize(("first", "before"), [(200, ""), (1000, "partx --update /dev/sda; ")])

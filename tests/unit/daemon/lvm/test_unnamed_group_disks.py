@@ -197,7 +197,7 @@ def test_a_local_map_that_has_lost_its_disk_gets_another_without_the_store(vg):
 @pytest.mark.parametrize("active", [False, True])
 def test_an_idle_volume_gets_its_table_while_another_node_uses_it(vg, active):
     if not active:
-        vg.node.devices.forget(vg.node.there.pop(X).dev)
+        vg.node.devices.classifier.forget(vg.node.there.pop(X).dev)
     vg.node.store.hold(resource("x"), extents=((100, 10),))
     assert run(vg.load(X, 100, 10)).effect is Effect.PERMIT and not vg.node.store.ours()
 
@@ -213,7 +213,7 @@ def watch(vg):
     """Return a function that makes the regular look, and lists the subjects of the finding."""
     node, parts = vg.node, vg.parts
     unguarded = UnguardedDisks(node.devices, node.current)
-    maps = OldMaps(node.devices, parts.maps, parts.groups, node.leases.uses, lambda *_: None, unguarded.hear)
+    maps = OldMaps(node.devices.catalogue, parts.maps, parts.groups, node.leases.uses, lambda *_: None, unguarded.hear)
 
     def subjects():
         run(maps.look())
@@ -234,9 +234,9 @@ def test_the_disk_is_reported_until_something_explains_it(vg, end):
         case "a local group":
             vg.court.rules(replace(BY_GROUP, multi_attached=False))
         case "no volume":
-            vg.node.devices.forget(vg.node.there.pop(X).dev)
+            vg.node.devices.classifier.forget(vg.node.there.pop(X).dev)
         case "system":
             vg.node.add(disk(SECOND, "sdb", B, start=0, system="/"))
         case "sqlite":
-            vg.node.devices.alone = True
+            vg.node.devices.other_nodes.alone = True
     assert subjects() == []

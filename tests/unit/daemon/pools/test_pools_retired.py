@@ -31,7 +31,7 @@ def s(court, monkeypatch):
 
 async def retire(s):
     s.court.rules(replace(SAN, match=replace(SAN.match, device=(B.lun, C.lun))))
-    await s.node.devices.set_seen_by({A.lun: frozenset({"node-2"})})
+    await s.node.devices.classifier.set_seen_by({A.lun: frozenset({"node-2"})})
 
 
 def label_md(s, dev, events, created=0):

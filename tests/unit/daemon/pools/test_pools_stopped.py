@@ -65,7 +65,7 @@ async def test_a_label_that_a_closed_luks_hides_is_not_wiped(s, closed):
     await s.asks(inner)
     s.node.count(SECOND, 1)
     await s.settles()
-    (s.node.devices.forget if closed else s.wipe)(inner)
+    (s.node.devices.classifier.forget if closed else s.wipe)(inner)
     s.node.pass_s(10)
     assert (BOOKS.resource in await s.settles()) == closed
 

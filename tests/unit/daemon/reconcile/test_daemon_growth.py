@@ -35,11 +35,13 @@ async def a_round_over_the_partition_tables(node: Node) -> None:
 
 
 async def another_node_sees_one_more_lun(node: Node) -> None:
-    await node.devices.set_seen_by({"wwn-0": frozenset({"node-2"})})
+    await node.devices.classifier.set_seen_by({"wwn-0": frozenset({"node-2"})})
 
 
 async def another_node_sees_all_luns(node: Node) -> None:
-    await node.devices.set_seen_by({each.resources[0].lun: frozenset({"node-2"}) for each in node.there.values()})
+    await node.devices.classifier.set_seen_by(
+        {each.resources[0].lun: frozenset({"node-2"}) for each in node.there.values()}
+    )
 
 
 async def a_uevent_for_every_disk(node: Node) -> None:
@@ -57,7 +59,7 @@ async def a_uevent_for_every_disk(node: Node) -> None:
 async def another_policy(node: Node) -> None:
     looked: list[DevNum] = []
     node.devices.scanner._identities.resolve = looked.append
-    await node.devices.judge_again()
+    await node.devices.classifier.judge_again()
     assert looked == []
 
 
@@ -66,9 +68,9 @@ async def lines(node: Node, luns: int, event: Event) -> int:
     for number in range(luns):
         dev = DevNum(240, number)
         node.add(disk(dev, f"sd{number}x", ResourceId(f"wwn-{number}")))
-        await node.devices.look_at([dev])
+        await node.devices.scanner.look_at([dev])
         await node.hold(node.there[dev])
-    await node.devices.set_seen_by({})
+    await node.devices.classifier.set_seen_by({})
     found = 0
 
     def count(frame: FrameType, what: str, _argument: object) -> object:

@@ -95,7 +95,7 @@ def test_the_lease_of_a_disk_that_was_pulled_out_is_given_back_after_its_last_us
         await turn.go()
         node.count(SECOND, uses=1)
         del node.there[SECOND]
-        node.devices.forget(SECOND)
+        node.devices.classifier.forget(SECOND)
         await turn.go()
         await node.leases.release_unused()
         assert B in node.store.ours()
@@ -312,7 +312,7 @@ def test_of_two_nodes_that_publish_at_once_each_sees_the_other(turn: Round, monk
     monkeypatch.setattr(store, "look", look, raising=False)
     store.during = other_publishes
     run(turn.go())
-    assert turn.node.devices.seen() == {lun: frozenset({OTHER.node}) for lun in NEIGHBOUR.luns}
+    assert turn.node.devices.other_nodes.seen() == {lun: frozenset({OTHER.node}) for lun in NEIGHBOUR.luns}
 
 
 def test_what_a_node_saw_outlives_it(turn: Round) -> None:
@@ -332,7 +332,7 @@ def test_a_damaged_cache_makes_it_stricter(turn: Round, content: str) -> None:
     turn.cache.write_text(content)
     turn.node.policy, turn.node.sessions, turn.node.store.out_of_reach = Policy(), True, True
     run(turn.go())
-    assert turn.node.state(SECOND) is GuardState.FREE and turn.node.devices.seen_unknown()
+    assert turn.node.state(SECOND) is GuardState.FREE and turn.node.devices.other_nodes.seen_unknown()
 
 
 # -- the store ---------------------------------------------------------------------------------------------------

@@ -58,12 +58,12 @@ def test_leases_are_given_back_once_one_look_has_ended(turn: Round, looks: SlowL
     async def scenario() -> None:
         turn.node.openers[PART] = 1
         turn.start()
-        assert turn.node.devices.used_uncounted([PART]), "nobody knows yet"
+        assert turn.node.devices.uses.used_uncounted([PART]), "nobody knows yet"
         await slow_look(turn, looks)
         await turn.uncounted.find()
         turn.uncounted.look_again()
         await slow_look(turn, looks)
-        assert not turn.node.devices.used_uncounted([PART]), "what has begun since is counted"
+        assert not turn.node.devices.uses.used_uncounted([PART]), "what has begun since is counted"
         await turn.uncounted.find()
 
     run(scenario())
@@ -75,7 +75,7 @@ def test_they_come_to_an_end(turn: Round, looks: SlowLooks) -> None:
         turn.start()
         await slow_look(turn, looks)
         await turn.uncounted.find()
-        assert not turn.uncounted.wanted and turn.node.devices.used_uncounted([SECOND])
+        assert not turn.uncounted.wanted and turn.node.devices.uses.used_uncounted([SECOND])
         await turn.go()
         assert set(turn.node.store.ours()) == {B}
 
@@ -91,12 +91,12 @@ def test_a_mount_of_a_disk_that_went_during_a_look_is_no_use_of_the_next_disk_wi
         turn.start()
         await slow_look(turn, looks)
         del node.used[SECOND]
-        node.devices.forget(SECOND)
+        node.devices.classifier.forget(SECOND)
         while turn.uncounted.wanted:
             await turn.uncounted.find()
 
         node.add(device)
 
-        assert not node.devices.used_uncounted([SECOND])
+        assert not node.devices.uses.used_uncounted([SECOND])
 
     run(scenario())

@@ -44,7 +44,7 @@ def test_the_store_is_asked_for_fencings_whenever_a_rule_leaves_some_use_to_the_
 
     async def scenario():
         classifier = SimpleNamespace(judge_again=judge_again)
-        devices = SimpleNamespace(catalogue=catalogue, seen=others.seen, other_nodes=others, classifier=classifier)
+        devices = SimpleNamespace(catalogue=catalogue, other_nodes=others, classifier=classifier)
         select = partial(asyncio.sleep, 0)
         rounds = FencedPeers(devices, SimpleNamespace(now=policy), tuple, select, select, 0)
         await judge_again([DISK.dev])

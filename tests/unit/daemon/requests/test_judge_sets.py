@@ -83,7 +83,7 @@ def test_a_companion_in_audit_does_not_soften(court: Court) -> None:
 
 def test_a_companion_that_is_seen_elsewhere_counts(court: Court) -> None:
     court.rules()
-    run(court.node.devices.set_seen_by({"wwn-a": frozenset({"node-2"})}))
+    run(court.node.devices.classifier.set_seen_by({"wwn-a": frozenset({"node-2"})}))
     court.beside = Companions((PART,))
     _, verdict = court.judge(mount())
     assert refuses(verdict) and verdict.default == "multi_attached" and "node-2" in verdict.reason

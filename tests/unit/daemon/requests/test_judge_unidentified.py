@@ -25,7 +25,7 @@ def test_it_is_refused_before_the_store_is_asked(court: Court) -> None:
 
 
 def test_with_a_store_for_this_node_alone_it_is_leased(court: Court) -> None:
-    court.node.devices.alone = True
+    court.node.devices.other_nodes.alone = True
     court.node.add(VDB)
     court.rules(NAMED)
     assert court.judge(mount(VDB.dev))[1].effect is Effect.PERMIT

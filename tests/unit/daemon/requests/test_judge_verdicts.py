@@ -54,7 +54,7 @@ def test_a_mark_on_the_disk_is_named_as_the_source(court: Court) -> None:
 
 def test_what_two_nodes_use_is_refused_although_the_lease_is_here(court: Court) -> None:
     assert court.judge(entry())[1].effect is Effect.PERMIT
-    court.node.devices.set_double({B: "in use on two nodes: sdz is mounted on node-2"})
+    court.node.devices.entries.set_double({B: "in use on two nodes: sdz is mounted on node-2"})
     _, verdict = court.judge(entry())
     assert refuses(verdict) and verdict.reason.startswith("in use on two nodes") and "enforcer who" in verdict.remedy
     court.rules(replace(SAN, mode=RuleMode.AUDIT))

@@ -69,7 +69,7 @@ async def test_the_holder_is_evicted_from_a_member_that_nobody_has_asked_for(wor
 async def test_one_member_that_stays_open_keeps_the_pool(world, guarantee):
     one, two = await holder_and_taker(world)
     holds(one, UNSEEN, guarantee)
-    two.devices.beside_volumes = lambda lun: two.all_devices() if lun == LUN.lun else []
+    two.devices.catalogue.beside_volumes = lambda lun: two.all_devices() if lun == LUN.lun else []
     one.pauses()
     assert "stranded" in await takes(two, LUN)
 

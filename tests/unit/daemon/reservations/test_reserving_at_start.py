@@ -20,11 +20,11 @@ def looks_slowly(machine, opened):
         node.add(device)
     node.build()
     node.devices.uses.older.begin(lambda dev: dev in opened)
-    node.devices.unseen = True
+    node.devices.uses.unseen = True
     machine.start()
-    machine.devices.unseen = True
+    machine.devices.uses.unseen = True
     machine.devices.uses = node.devices.uses
-    machine.devices.used_uncounted = node.devices.used_uncounted
+    machine.devices.uses.used_uncounted = node.devices.uses.used_uncounted
 
 
 @pytest.mark.parametrize("by", ["disk", "map"])

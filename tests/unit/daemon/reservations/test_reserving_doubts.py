@@ -59,8 +59,8 @@ async def test_an_evicted_node_stays_in_the_roster_while_a_map_of_unknown_lun_is
     old.returns()
     old.leases.clear()
     old.start()
-    old.devices.on_lun = old.devices.beside_volumes = lambda _: list(old.paths)
-    old.devices.lost = lambda: [MAP]
+    old.devices.catalogue.on_lun = old.devices.catalogue.beside_volumes = lambda _: list(old.paths)
+    old.devices.uses.lost = lambda: [MAP]
     await old.round()
     await old.round()
     await taker.umount()

@@ -187,7 +187,7 @@ async def test_the_settings_may_name_a_lun_as_lsblk_prints_it(world: World) -> N
 @story
 async def test_a_lun_under_a_rule_that_only_watches_is_not_reserved(world: World) -> None:
     node = world.node("node-1")
-    node.devices.watched = lambda _: True
+    node.devices.catalogue.watched = lambda _: True
     assert await node.mount() == "" and not world.array.commands
 
 

@@ -85,7 +85,7 @@ def node(tmp_path, monkeypatch):
     made.add(replace(mapped, aliases=(WWN, "dm:mpatha", "/dev/mapper/mpatha")))
     (links := made.sysfs / "dev/disk/by-path").mkdir(parents=True)
     (links / "pci-0-lun-1").symlink_to("../../sdb")
-    run(made.devices.set_seen_by(dict.fromkeys((WWN, OTHER, FAR), frozenset({"node-2"}))))
+    run(made.devices.classifier.set_seen_by(dict.fromkeys((WWN, OTHER, FAR), frozenset({"node-2"}))))
     return made
 
 
@@ -128,9 +128,9 @@ def test_the_finding_waits_for_the_other_nodes_and_goes_when_one_sees_the_lun(tm
     entries = Entries(LunMasks([FAR]), node.devices, node.current, node.sysfs)
     node.devices.other_nodes._seen_by = None
     assert not entries.findings()
-    run(node.devices.set_seen_by({}))
+    run(node.devices.classifier.set_seen_by({}))
     assert entries.findings()
-    run(node.devices.set_seen_by({FAR: frozenset({"node-2"})}))
+    run(node.devices.classifier.set_seen_by({FAR: frozenset({"node-2"})}))
     assert not entries.findings()
 
 

@@ -33,10 +33,9 @@ def obstacles(root, *leased):
     resources = [*map(ResourceId.parse, leased)]
     holder = Neighbour("one", Published(frozenset(each.lun for each in resources)), active=True)
     devices = SimpleNamespace(
-        exactly=catalogue.exactly,
-        beside_volumes=catalogue.beside_volumes,
-        others=OtherNames((holder,)),
-        published=lambda: Published(frozenset()),
+        catalogue=catalogue,
+        other_nodes=SimpleNamespace(names=OtherNames((holder,))),
+        publication=SimpleNamespace(published=lambda: Published(frozenset())),
     )
     leases = (Lease(x, Mode.EX, Holder("one", "boot", ""), 5, f"since {at}") for at, x in enumerate(resources))
     (stack,) = held_by_others([HeldLease(each, Liveness.LIVE) for each in leases], "two")

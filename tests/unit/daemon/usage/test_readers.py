@@ -148,7 +148,7 @@ def test_the_entry_and_the_lease_go_with_the_reader(court: Court, node: Node) ->
 
 @pytest.mark.parametrize(("used", "mode"), [({}, Mode.PR), ({SECOND: Usage(mounted_at=["/srv"])}, Mode.EX)])
 def test_a_use_that_a_look_has_noted_makes_a_reader_exclusive_only_while_it_lasts(court, node, used, mode) -> None:
-    node.devices.note_use(SECOND, Usage(mounted_at=["/srv"]))
+    node.devices.classifier.note_use(SECOND, Usage(mounted_at=["/srv"]))
     node.used = used
     assert read(court).effect is Effect.PERMIT
     assert modes(node) == {mode}

@@ -177,7 +177,7 @@ def test_disks_with_one_constant_do_not_meet_once_all_nodes_are_new(turn: Round)
 def test_nothing_new_begins_on_a_drbd_volume_while_an_older_node_may_use_it(turn: Round) -> None:
     async def scenario() -> None:
         await turn.go()
-        known, others = turn.node.devices.known[DRBD], turn.node.devices.others
+        known, others = turn.node.devices.known[DRBD], turn.node.devices.other_nodes.names
         why, remedy = others.objection(known.device) or ("", "")
         assert (
             "node-2 may use drbd-r0_0 too, and runs an older enforcer" in why and "upgrade enforcer on node-2" in remedy
@@ -185,7 +185,7 @@ def test_nothing_new_begins_on_a_drbd_volume_while_an_older_node_may_use_it(turn
         assert known.facts.seen_by == {"node-2"}, "so it is guarded, whatever the rules say"
         turn.node.store.seen = (new("drbd-r0_0"),)
         await turn.go()
-        assert turn.node.devices.others.objection(turn.node.devices.known[DRBD].device) is None
+        assert turn.node.devices.other_nodes.names.objection(turn.node.devices.known[DRBD].device) is None
 
     run(scenario())
 
@@ -207,7 +207,7 @@ def test_a_drbd_volume_is_guarded_at_every_moment_while_the_other_node_is_upgrad
         (lun,) = {r.lun for r in node.devices.known[DRBD].device.resources if r.lun.startswith("drbd-")}
         node.store.seen = (new(lun),)
         await turn.go()
-        assert node.devices.seen()[lun] == {OTHER.node} and states == {GuardState.FREE}
+        assert node.devices.other_nodes.seen()[lun] == {OTHER.node} and states == {GuardState.FREE}
 
     run(scenario())
 
@@ -223,7 +223,7 @@ def test_two_disks_of_one_name_are_told_by_their_models_and_a_size_may_be_old(tu
         ):
             turn.node.store.seen = (new(lun, **{lun: disk}),)
             await turn.go()
-            others = turn.node.devices.others
+            others = turn.node.devices.other_nodes.names
             objection = others.objection(turn.node.devices.known[DevNum(8, 32)].device)
             assert (objection is not None) == refused and said in " ".join(others.disagreements)
             assert bool(others.disagreements) == bool(said)
@@ -231,10 +231,10 @@ def test_two_disks_of_one_name_are_told_by_their_models_and_a_size_may_be_old(tu
                 assert said in objection[0] and "[disks]" in objection[1]
         turn.node.store.seen = (new(NEW_SDA.lun, **{NEW_SDA.lun: DiskFacts(size, "Other")}),)
         await turn.go()
-        assert turn.node.devices.others.disagreements == (), "a hypervisor shows any disk as QEMU HARDDISK"
+        assert turn.node.devices.other_nodes.names.disagreements == (), "a hypervisor shows any disk as QEMU HARDDISK"
         turn.node.store.seen = (new(lun, live=False, **{lun: DiskFacts(size, "Other")}),)
         await turn.go()
-        assert turn.node.devices.others.disagreements == (), "a node that left for good refuses nobody"
+        assert turn.node.devices.other_nodes.names.disagreements == (), "a node that left for good refuses nobody"
 
     run(scenario())
 

@@ -82,7 +82,7 @@ def test_what_an_earlier_boot_reserved_is_ended_when_its_lun_appears(node: Node)
     async def scenario() -> None:
         node.leases._ledger.reservations = node.reservations("wwn-*")
         later = node.there.pop(SECOND)
-        node.devices.reclassify()
+        node.devices.scanner.reclassify()
         await node.leases.adopt()
         running = asyncio.create_task(node.leases.run())
         await asyncio.sleep(0.1)

@@ -78,14 +78,14 @@ def test_a_use_that_nobody_counted_is_looked_for(node: Node, monkeypatch: pytest
         monkeypatch.setattr(shutdown, "END_S", HANG_S)
         await held(node, 0)
         node.used[SECOND] = Usage(mounted_at=["/srv"])
-        node.devices.note_use(SECOND, Usage(mounted_at=["/srv"]))
+        node.devices.classifier.note_use(SECOND, Usage(mounted_at=["/srv"]))
         node.leases.mark_uncounted(node.devices.known[SECOND].device)
 
         async def look() -> None:
             node.pass_s(6)
             if not still:
                 node.used.clear()
-                node.devices.note_use(SECOND, Usage())
+                node.devices.classifier.note_use(SECOND, Usage())
 
         began = time.monotonic()
         assert await give_back(node.leases, node.devices, look) == ([B] if still else [])
