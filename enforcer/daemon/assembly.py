@@ -195,7 +195,6 @@ async def put_together(
     mounted = mounted_wiring.wire(base, core)
     warnings = health_wiring.wire_warnings(base, core, lambda: configuration.taken.settings.store)
     hold = hold_wiring.wire(base, core, lambda: cib.last_heard)
-    assert leasing.peer_uses is not None
     homes = homes_wiring.wire(
         base,
         core,

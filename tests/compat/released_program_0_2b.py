@@ -82,7 +82,7 @@ def multipath_map(root: Path) -> Layer:
 def lent_flags(root: Path, disks: Any) -> LentFlags:
     """The flags on a node where nothing uses LENT."""
     devices = SimpleNamespace(known={LENT.dev: SimpleNamespace(device=LENT)})
-    return LentFlags(devices.catalogue, SimpleNamespace(permitted=lambda _: 0), (), disks, root / "run")
+    return LentFlags(devices, SimpleNamespace(permitted=lambda _: 0), (), disks, root / "run")
 
 
 def read_files(root: Path) -> Any:

@@ -97,7 +97,7 @@ class BlockNode:
     async def judge(self, asked=None):
         """The verdict about a request, by default an open of sdb for writing."""
         self.intent, verdict = await self.court.judging(asked or entry())
-        self.node.leases.permit_over(5)
+        self.node.leases.taking.permit_over(5)
         return verdict
 
     async def map(self, uid, claim="vm", dev=SECOND):

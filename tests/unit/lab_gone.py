@@ -11,7 +11,6 @@ from enforcer.daemon.base.current_policy import CurrentPolicy
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.leases.lease_client import LeaseClient
-from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.leases.release import kept_leases
 from enforcer.daemon.leases.release.kept_leases import LeftoverMounts
 from enforcer.daemon.reservations.lease_reservations import Reservations
@@ -24,6 +23,7 @@ from enforcer.storage.identity.map_memory import MapMemory
 from enforcer.storage.identity.resolve import Identities
 from enforcer.storage.identity.system import SystemDevices
 from tools.rig.disks import LabDisks
+from tools.rig.leases import lab_leases
 from tools.rig.machine import Machine
 from tools.rig.tables import DictTables
 
@@ -58,7 +58,7 @@ class Host(Machine):
         uses = Uses(self.tables, self.disks)
         luns = ReservedLuns((), self.run_dir, self.me.boot_id)
         reservations = Reservations(self.devices, self.store, self.me, self.disks, luns, uses.writing)
-        self.leases = Leases(
+        self.leases = lab_leases(
             LeaseClient(self.store, self.me, lambda: None), self.devices, uses, self.disks, reservations
         )
         self.leftovers = LeftoverMounts(self.leases.kept, self.devices, uses, self.disks, self.run_dir / "on-host")
@@ -95,7 +95,7 @@ class Host(Machine):
         assert isinstance(granted, Granted), granted
         for name in names:
             self.count(name)
-        self.leases.permit_over(1)
+        self.leases.taking.permit_over(1)
         return granted
 
     def leave_sysfs(self, name):
@@ -112,7 +112,7 @@ class Host(Machine):
 
     async def held(self):
         """Try to give everything back, and count what is left in the store."""
-        await self.leases.release_unused()
+        await self.leases.releases.release_unused()
         return len(await self.store.leases())
 
     async def leak(self, name, comm="node_exporter"):

@@ -37,6 +37,7 @@ from enforcer.stores.etcd.store import EtcdStore
 from enforcer.stores.kubernetes.session import KubernetesSession
 from enforcer.stores.kubernetes.store import KubernetesStore
 from tools.rig.disks import Disks
+from tools.rig.leases import lab_leases
 from tools.rig.tables import DictTables
 from tools.scaling.traffic import CountingClient
 
@@ -116,7 +117,7 @@ def daemon_of(member: Node, site: Site, mode: RuleMode = RuleMode.ENFORCE, *, ha
     uses, state = Uses(tables, disks), StoreState()
     reserved = ReservedLuns((), site.root, member.holder.boot_id)
     reservations = Reservations(devices, member.store, member.holder, disks, reserved, uses.of)
-    leases = Leases(LeaseClient(member.store, member.holder, lambda: None), devices, uses, disks, reservations)
+    leases = lab_leases(LeaseClient(member.store, member.holder, lambda: None), devices, uses, disks, reservations)
     uncounted = UncountedUses(devices, uses, disks)
     conflicts = Conflicts(member.store.board(), devices.entries, member.holder, lambda *_: None)
     covered = CoveredUses(devices, leases, Consent(NoCluster(), leases), conflicts, lambda *_: None)

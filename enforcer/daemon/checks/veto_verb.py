@@ -8,7 +8,6 @@ from collections.abc import Callable, Mapping
 from enforcer.daemon.checks.clean_releases import CleanReleases
 from enforcer.daemon.checks.marks import Vetoes
 from enforcer.model.disks.resource import ResourceId
-from enforcer.storage.marks.marks import Mark
 from enforcer.util.errors import EnforcerError, UsageError
 
 
@@ -19,7 +18,7 @@ class VetoVerb:
         self,
         cleans: CleanReleases,
         notice: Callable[[str, str, Mapping[str, object]], None],
-        vetoes: Vetoes | None = None,
+        vetoes: Vetoes,
     ) -> None:
         self._cleans, self._notice = cleans, notice
         self._vetoes = vetoes
@@ -33,10 +32,8 @@ class VetoVerb:
         if not isinstance(names, list) or not names or not all(isinstance(name, str) and name for name in names):
             raise UsageError("a device with a lease is needed", hint="enforcer veto clear DEVICE")
         resources = [*map(ResourceId.parse, names)]
-        marks, wait_s = list[Mark](), 0.0
         try:
-            if self._vetoes is not None:
-                marks, wait_s = await self._vetoes.clear(resources)
+            marks, wait_s = await self._vetoes.clear(resources)
         except EnforcerError:
             if not await self._delete_records(names, resources):  # a record needs no disk
                 raise

@@ -206,7 +206,7 @@ class PendingRequests:
 
     def _record(self, request: Request, intent: Intent, verdict: Verdict) -> Future[bool] | None:
         if request.entry.op is abi.Op.FILE_OPEN:
-            self._leases.permit_over(request.number)  # the file is counted since before it was asked for
+            self._leases.taking.permit_over(request.number)  # the file is counted since before it was asked for
         return self._recorder.verdict(intent, verdict, request.caller_began, request.noticed)
 
     async def _watch_left(self, request: Request, left_ns: int) -> None:
@@ -228,7 +228,7 @@ class PendingRequests:
         if self._by_key.pop(request.entry.key, None) is None:
             return
         request.left_ns = None
-        self._leases.permit_over(request.number)
+        self._leases.taking.permit_over(request.number)
         if not request.recorded:
             intent = request.intent if request.verdict else request.intent_as_told  # the stages are still at work
             self._record(request, intent, self._judge.caller_gone(request))

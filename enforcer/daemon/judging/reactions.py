@@ -123,7 +123,7 @@ class Reactions:
     def _mount_done(self, event: KernelEvent) -> None:
         """End a mount's permit, and record the mount if the daemon has not judged it."""
         if event.intent:
-            self._leases.permit_over(event.intent)
+            self._leases.taking.permit_over(event.intent)
         unanswered = self._unanswered.pop(event.intent, None)
         if unanswered is not None and self._lacked_lease(event):
             silence, remedy = self._silence(event)

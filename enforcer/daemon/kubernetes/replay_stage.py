@@ -78,7 +78,7 @@ class ReplayStage:
             request.want = want
             request.waits = True
         if refusal is not None:
-            self._leases.permit_over(request.permit_number)
+            self._leases.taking.permit_over(request.permit_number)
         return refusal
 
     async def _clean(self, lease: Stage, request: Request, device: Device) -> Verdict | None:
@@ -91,7 +91,7 @@ class ReplayStage:
             request.because = _DIRTY if dirty else ""
             request.want = Want(Mode.EX if writes else Mode.PR)
             if writes:
-                await self._leases.release_left_over(device, Want(Mode.PR))
+                await self._leases.taking.release_left_over(device, Want(Mode.PR))
                 if self._leases.covered(device):
                     return await self._alone(request, device)  # another use here keeps the lease anyway
             verdict = await lease(request) if writes or not request.decision.beside_writer else None
@@ -113,7 +113,7 @@ class ReplayStage:
                 refusal = request.refuse(Source.POLICY, "the device is read-only", "map it writable for one mount")
                 return replace(_with_way_around(request, refusal), errno=errno.EROFS)
             else:
-                self._leases.permit_over(request.permit_number)
+                self._leases.taking.permit_over(request.permit_number)
                 dirty = True
 
     async def _replayed(self, request: Request, device: Device) -> Verdict | None:
@@ -137,9 +137,9 @@ class ReplayStage:
                 log.warning("the journal of %s is left to its mount, which stays exclusive: %s", device.name, trouble)
                 return await self._alone(request, device)
         request.because = ""
-        self._leases.permit_over(request.permit_number)
+        self._leases.taking.permit_over(request.permit_number)
         while not _has_opened(request) and boot_ns() < soon_ns(request):
-            await self._leases.release_left_over(device, Want(Mode.PR))
+            await self._leases.taking.release_left_over(device, Want(Mode.PR))
             if not any(map(self._leases.of, device.resources)):
                 return GO_ON
             await asyncio.sleep(_POLL_S)

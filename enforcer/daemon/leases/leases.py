@@ -2,7 +2,7 @@
 """Leases of this node: taken before the first use, kept as long as anything uses them, given back after the last.
 
 What follows from what happened is decided in ``model/lifecycle.py``, a pure function that tools/model explores.
-``taking.py`` takes the leases, and ``releases.py`` gives them back.
+``taking.py`` takes the leases, and ``releases.py`` gives them back. ``lease_parts.py`` builds the parts.
 """
 
 from __future__ import annotations
@@ -13,30 +13,24 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 
-from enforcer.daemon.checks.caches import Freshness
 from enforcer.daemon.checks.marks import Vetoes
 from enforcer.daemon.checks.partitions import PartitionTables
 from enforcer.daemon.checks.paths import PathChecks
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.guard.grips import Hold, most_specific
-from enforcer.daemon.leases.grant import taking
-from enforcer.daemon.leases.grant.adoption import Adoption, adopt, take_up
-from enforcer.daemon.leases.grant.binding import Binding
+from enforcer.daemon.leases.grant.adoption import Adoption, take_up
 from enforcer.daemon.leases.grant.disk_checks import DiskChecks
-from enforcer.daemon.leases.grant.grant_checks import GrantChecks
 from enforcer.daemon.leases.grant.lease_need import Need
-from enforcer.daemon.leases.grant.sharing import EXCLUSIVE, Sharing, Want, want_in_use
+from enforcer.daemon.leases.grant.sharing import EXCLUSIVE, Want, want_in_use
+from enforcer.daemon.leases.grant.taking import MOST_POOLS, Taking
 from enforcer.daemon.leases.grant.usable import make_usable
 from enforcer.daemon.leases.holdings import Held
-from enforcer.daemon.leases.lease_client import LeaseClient
-from enforcer.daemon.leases.ledger import Ledger, Tell
-from enforcer.daemon.leases.lun_locks import Turns
+from enforcer.daemon.leases.ledger import Ledger
 from enforcer.daemon.leases.release.idle_luns import IdleLuns
 from enforcer.daemon.leases.release.kept_leases import KeptLeases
 from enforcer.daemon.leases.release.releases import Releases
 from enforcer.daemon.leases.store_comparison import StoreComparison
 from enforcer.daemon.leases.waivers import Waivers
-from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage.counts import Uses
 from enforcer.daemon.usage.idle_check import Vacancy
 from enforcer.daemon.usage.readers import Readers
@@ -45,12 +39,10 @@ from enforcer.model import lifecycle
 from enforcer.model.disks.pools import Pool
 from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Lease, Standing
-from enforcer.storage.disk_access import DiskAccess
-from enforcer.stores.interface import Telling
+from enforcer.stores.interface import LeaseStore
 from enforcer.util.clock import boot_ns
 
 log = logging.getLogger(__name__)
-PERMIT_NS = taking.PERMIT_NS
 RESTATE_S = 15.0  # the caller of a hand-over waits on another node, so its clock is not known here
 _NOBODY = 0  # no request has this number
 
@@ -60,70 +52,44 @@ class Leases:
 
     def __init__(
         self,
-        client: LeaseClient,
+        store: LeaseStore,
         devices: Devices,
-        uses: Uses,
-        disks: DiskAccess,
-        reservations: Reservations,
-        tell: Tell = lambda *_: None,
+        ledger: Ledger,
         *,
-        paths: PathChecks | None = None,
-        binding: Binding | None = None,
-        checks: GrantChecks | None = None,
-        fences_itself: Callable[[], bool] = lambda: False,
-        is_stopped: Callable[[ResourceId], bool] = lambda _: False,
+        uses: Uses,
+        taking: Taking,
+        releases: Releases,
+        comparison: StoreComparison,
+        readers: Readers,
+        kept: KeptLeases,
+        waivers: Waivers,
+        paths: PathChecks,
+        partitions: PartitionTables,
+        vetoes: Vetoes,
+        idle: IdleLuns,
+        vacancy: Vacancy,
+        scans: Scans,
+        disk_checks: DiskChecks,
+        is_stopped: Callable[[ResourceId], bool],
     ) -> None:
         """``is_stopped(resource)``: it has uses that were stopped, because their lease was taken over."""
-        self.is_stopped = is_stopped
-        self._client, self._store, self._devices, self._uses = client, client.store, devices, uses
-        self._ledger = ledger = Ledger(client.store, devices, reservations, Turns(lambda: boot_ns()), tell, is_stopped)
+        self._store, self._devices, self._ledger = store, devices, ledger
         self._held, self._others, self._turns = ledger.held, ledger.others, ledger.turns
-        self.readers = Readers(devices, uses, disks)
-        self._sharing = Sharing(self._held, devices.entries, uses, self.readers)
-        self.kept = KeptLeases(self._held)
-        self.waivers = Waivers(ledger, client.session, disks)
+        self._scans, self._disk_checks = scans, disk_checks
+        self.uses = uses
+        self.taking = taking
+        self.releases = releases
+        self.comparison = comparison
+        self.readers = readers
+        self.kept = kept
+        self.waivers = waivers
+        self.paths = paths
+        self.partitions = partitions
+        self.vetoes = vetoes
+        self.idle = idle
+        self.vacancy = vacancy
+        self.is_stopped = is_stopped
         self.want_in_use: Callable[[Device], Awaitable[Want]] = want_in_use  # the mode for a use without a lease
-        # what is done with the disks themselves
-        self.paths = paths or PathChecks(devices, disks)
-        self._partitions = PartitionTables(devices, disks)
-        self._freshness = Freshness(devices, uses, self._partitions, disks)
-        self._vetoes = Vetoes(client.store, devices, uses, client.me.node, disks)
-        self._vacancy = Vacancy(devices, uses, disks)
-        self._scans = Scans(devices.uses.older, uses, devices.uses.use_of)
-        self.gone = self._vacancy.gone
-        self.cleans = self._vetoes.cleans
-        self._releases = Releases(ledger, uses, self._partitions, self._vacancy, self.cleans)
-        self._comparison = StoreComparison(client, ledger, self._vetoes, self._freshness)
-        self.idle = IdleLuns(ledger, self.paths, self._vacancy, self._vetoes, self._freshness, checks)
-        self._disk_checks = DiskChecks(ledger, self.paths, self._vetoes, self._freshness, self._scans)
-        self._taking = taking.Taking(
-            client,
-            ledger,
-            self._releases,
-            sharing=self._sharing,
-            readers=self.readers,
-            waivers=self.waivers,
-            vetoes=self._vetoes,
-            disks=self._disk_checks,
-            binding=binding,
-            checks=checks,
-            fences_itself=fences_itself,
-        )
-
-    @property
-    def partitions(self) -> PartitionTables:
-        """What this node knows of the partition tables on its guarded disks."""
-        return self._partitions
-
-    @property
-    def vetoes(self) -> Vetoes:
-        """The checks of the marks on the disks."""
-        return self._vetoes
-
-    @property
-    def uses(self) -> Uses:
-        """What the kernel's counts say of the use of a device."""
-        return self._uses
 
     @property
     def last_grants(self) -> Mapping[str, tuple[str, int]]:
@@ -179,7 +145,7 @@ class Leases:
 
     def doubt(self) -> str:
         """Say why this node cannot name all that it uses; "" if it can."""
-        lost = self._vacancy.lost()
+        lost = self.vacancy.lost()
         return lost.why if lost else "a scan of all processes has not ended" if self._devices.uses.unseen else ""
 
     def holds_part(self, disk: Device, number: int) -> bool:
@@ -194,7 +160,7 @@ class Leases:
     def keep_for_lost(self, leases: Iterable[Lease]) -> None:
         """Keep these leases while a device of an unknown LUN is in use: it may get its paths back under them."""
         for held in filter(None, (self._held.get(lease.resource) for lease in leases)):
-            held.readopted |= self._vacancy.lost_in_use()
+            held.readopted |= self.vacancy.lost_in_use()
 
     def has_pools(self, device: Device, pools: Collection[Pool]) -> bool:
         """Tell whether the leases of these pools are live here, and were granted together with the device's."""
@@ -202,7 +168,7 @@ class Leases:
 
     def names_most_pools(self, device: Device) -> bool:
         """Tell whether the device's leases have no room to name another pool."""
-        return len(set(self._held.pools_of(device.resources))) >= taking.MOST_POOLS
+        return len(set(self._held.pools_of(device.resources))) >= MOST_POOLS
 
     def of_pools(self) -> list[Lease]:
         """List the leases of pools."""
@@ -216,14 +182,10 @@ class Leases:
         """Do the same for the resource of a pool."""
         return self._held.members_of(pool)
 
-    def look_soon(self, resources: Iterable[ResourceId]) -> None:
-        """Look soon whether these leases can go."""
-        self._releases.look_soon(resources)
-
     def use_ended(self, dev: DevNum) -> None:
         """Something may have let go of a device: look soon whether its lease can go."""
         known = self._devices.known.get(dev)
-        self._releases.look_soon(known.device.resources if known is not None else None)
+        self.releases.look_soon(known.device.resources if known is not None else None)
         self._devices.classifier.forget_closed()
         self.readers.forget_unused()
 
@@ -252,8 +214,8 @@ class Leases:
         """
         pools = pools if want.mode is Mode.EX else frozenset()
         need = Need(device, request, facts, want, vouched, others, pools, takes_over=takes_over)
-        with self._releases.queue.behind_caller():
-            return await self._taking.take(need, budget_s)
+        with self.releases.queue.behind_caller():
+            return await self.taking.take(need, budget_s)
 
     async def tie(self, device: Device, pools: frozenset[Pool], *, budget_s: float) -> Granted | Denied:
         """Lease pools that run here already, together with a member that has its lease. It evicts nobody.
@@ -264,9 +226,9 @@ class Leases:
         facts = next((each.lease.facts for each in held), {})
         try:
             need = Need(device, _NOBODY, facts, self.as_held(device), vouched=True, pools=pools, ties=True)
-            return await self._taking.take(need, budget_s)
+            return await self.taking.take(need, budget_s)
         finally:
-            self.permit_over(_NOBODY)
+            self.taking.permit_over(_NOBODY)
 
     async def take_in_use(self, device: Device, *, budget_s: float, vouched: bool = False) -> Denied | None:
         """Lease a device that was in use before anybody asked. The refusal, if any.
@@ -275,10 +237,10 @@ class Leases:
         """
         want, facts = await self.want_in_use(device), {"use": device.in_use or "open"}
         want = replace(want, handover=self.as_held(device).handover)
-        outcome = await self._taking.take(Need(device, None, facts, want, vouched), budget_s)
+        outcome = await self.taking.take(Need(device, None, facts, want, vouched), budget_s)
         if isinstance(outcome, Denied):
             return outcome
-        self._releases.look_soon(device.resources)
+        self.releases.look_soon(device.resources)
         self.paths.ask_again([device.dev])
         if device.in_use:
             self.mark_uncounted(device)
@@ -288,26 +250,14 @@ class Leases:
         """Look again at the uncounted uses of these devices, and forget those that are over. Raises nothing."""
         with contextlib.suppress(TimeoutError, OSError):
             async with asyncio.timeout(budget_s):
-                await self._vacancy.used_uncounted(devices)
-
-    async def release_left_over(self, device: Device, want: Want) -> None:
-        """Give back the device's leases in another mode, or from before an eviction, if unused. Raises nothing."""
-        await self._taking.release_left_over(device, want)
-
-    def permit_over(self, request: int) -> None:
-        """The permitted use has begun (and is counted now) or has failed."""
-        self._taking.permit_over(request)
-
-    async def adopt(self) -> list[str]:
-        """At start: take up what this node held before (same boot), drop what an earlier boot held.
-
-        Returns sentences for the audit log. Raises StoreUnavailable, LeaseLost.
-        """
-        return await adopt(self._ledger, self._uses, self.paths)
+                await self.vacancy.used_uncounted(devices)
 
     async def take_up(self) -> list[Adoption]:
-        """Do the same as :meth:`adopt`, and return each sentence with its facts."""
-        return await take_up(self._ledger, self._uses, self.paths)
+        """At start: take up what this node held before (same boot), drop what an earlier boot held.
+
+        Returns sentences for the audit log, each with its facts. Raises StoreUnavailable, LeaseLost.
+        """
+        return await take_up(self._ledger, self.uses, self.paths)
 
     def covered(self, device: Device) -> bool:
         """True if everything that the device lies on is held here, and the store has not said otherwise.
@@ -332,26 +282,3 @@ class Leases:
             if held == resource and self._held[held].stale:
                 make_usable(self._ledger, resource, self._scans.writer(device.dev))
         self._ledger.publish()
-
-    async def refresh(self, now: Telling | None = None) -> tuple[HeldLease, ...]:
-        """Learn what others hold, for the guard table and for ``who``. Raises StoreUnavailable.
-
-        ``now``: a look at the store that has just been taken.
-        """
-        return await self._comparison.refresh(now or self._store)
-
-    async def run(self) -> None:
-        """Give back what is no longer used; runs until it is cancelled."""
-        await self._releases.run()
-
-    async def leave_unused(self, lun: str) -> None:
-        """Give up the keys on a LUN that nothing needs. Raises EnforcerError, OSError."""
-        await self._releases.try_release(ResourceId(lun))
-
-    async def release_in_use(self, resource: ResourceId, is_needless: Callable[[], bool]) -> bool:
-        """See :meth:`Releases.release_in_use`."""
-        return await self._releases.release_in_use(resource, is_needless)
-
-    async def release_unused(self) -> None:
-        """Give back all that is unused, now. Raises nothing."""
-        await self._releases.release_unused()

@@ -39,8 +39,12 @@ class StoreComparison:
         self._freshness = freshness
         self._put_off = set[ResourceId]()  # by the last round
 
-    async def refresh(self, now: Telling) -> tuple[HeldLease, ...]:
-        """Learn from one look at the store, and return its leases."""
+    async def refresh(self, now: Telling | None = None) -> tuple[HeldLease, ...]:
+        """Learn what others hold, and return the store's leases. Raises StoreUnavailable.
+
+        ``now``: a look at the store that has just been taken.
+        """
+        now = now or self._store
         everything = await now.leases()
         wishes = self._client.wishes_of_others(everything)
         self._ledger.wished = frozenset(ResourceId.parse(w.facts[AWAITED]) for w in wishes if AWAITED in w.facts)

@@ -154,7 +154,7 @@ class HelperVolumes:
             for resource in device.resources:
                 if self._waiting.get(resource) == helper:
                     del self._waiting[resource]
-            leases.permit_over(permit)
+            leases.taking.permit_over(permit)
 
 
 def _refusal(request: Request, reason: str, remedy: str) -> Verdict:

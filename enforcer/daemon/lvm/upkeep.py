@@ -42,7 +42,7 @@ class Upkeep:
         until_ns = boot_ns() + PROGRAM_NS
         while running(pid) is not None and boot_ns() < until_ns:  # noqa: ASYNC110, it is no child of ours
             await asyncio.sleep(POLL_S)
-        self._leases.permit_over(permit)
+        self._leases.taking.permit_over(permit)
 
     async def await_table(self, permit: int, pid: int, coming: Device) -> None:
         """End the permit of a table when its map has it, or when its caller has ended without loading it."""
@@ -55,7 +55,7 @@ class Upkeep:
             now = dict(known.found.extents) if known is not None and known.found is not None else {}
             there = ended or all(within(extents, now.get(r, ())) for r, extents in coming.extents)
         self._devices.classifier.arrived(permit, coming.dev)
-        self._leases.permit_over(permit)
+        self._leases.taking.permit_over(permit)
 
     async def run(self) -> None:
         """For ever: a volume that has shrunk or moved in use shall not keep other nodes from its old sectors."""

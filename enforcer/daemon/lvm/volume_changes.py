@@ -131,7 +131,7 @@ class VolumeChanges:
             if permitted:
                 parts.upkeep.start(parts.upkeep.keep_permit(request.permit_number, entry.tgid))
             else:
-                parts.leases.permit_over(request.permit_number)
+                parts.leases.taking.permit_over(request.permit_number)
         for resource in request.found.device.resources if verdict.token and request.found.device else ():
             if resource.path[-1] == METADATA and (held := parts.leases.of(resource)):
                 self._last[resource] = entry.tid, entry.start_ns, held.lease.token

@@ -137,7 +137,7 @@ class PoolJudge:
                 within_ns = _TOOL_NS if request.caller.comm in TOOLS else PERMIT_NS
                 asker = Asker(request.entry.tgid, running(request.entry.tgid) or "", boot_ns() + within_ns)
                 self._devices.entries.put_member(PoolMember(device, driver, request.pools, asker))
-                self._leases.permit_over(request.permit_number)  # the entry keeps the leases now
+                self._leases.taking.permit_over(request.permit_number)  # the entry keeps the leases now
                 self._watch.alert()
                 return verdict
             request.forget_found()
@@ -165,7 +165,7 @@ class PoolJudge:
         try:
             verdict = await self._member(part, dev, PoolKind.ZFS)
         finally:
-            self._leases.permit_over(part.permit_number)
+            self._leases.taking.permit_over(part.permit_number)
             request.unfinished |= required and part.unfinished
             request.waited_for = request.waited_for or part.waited_for
         if verdict.effect is Effect.REFUSE and required and not (_by_policy(part) and await self._is_old(dev, disks)):

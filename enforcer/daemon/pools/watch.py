@@ -138,7 +138,7 @@ class PoolWatch:
         ended = self._members.running.get(kind, frozenset()).difference(pools)
         self._members.running[kind] = frozenset(pools)
         if ended:
-            self._leases.look_soon(pool.resource for pool in ended)
+            self._leases.releases.look_soon(pool.resource for pool in ended)
 
     def _warn(self, kind: PoolKind, error: Exception) -> None:
         if self._trouble.get(kind) != str(error):
@@ -246,7 +246,7 @@ class PoolWatch:
         elif now != member:
             self._devices.entries.put_member(now)
         if now != member:
-            self._leases.look_soon((*member.device.resources, *(pool.resource for pool in member.pools)))
+            self._leases.releases.look_soon((*member.device.resources, *(pool.resource for pool in member.pools)))
 
 
 def _unseen(member: PoolMember, look: _Look, at_work: Collection[Asker]) -> PoolMember | None:

@@ -61,7 +61,7 @@ class WholePool:
         outcome = await acquire()
         for pool in later if isinstance(outcome, Granted) else ():
             if denied := await self._check(pool, device):
-                self._leases.permit_over(request.permit_number)
+                self._leases.taking.permit_over(request.permit_number)
                 return denied
         return outcome
 

@@ -220,7 +220,7 @@ class LocalLeases:
         self._settled = state
 
     async def _give_back(self, resource: ResourceId) -> None:
-        if await self._leases.release_in_use(resource, partial(self._can_go, resource)):
+        if await self._leases.releases.release_in_use(resource, partial(self._can_go, resource)):
             log.info("%s is released: it is not guarded, looks local, and no other node reports it", resource)
 
     def _can_go(self, resource: ResourceId) -> bool:

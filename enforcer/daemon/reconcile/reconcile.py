@@ -128,7 +128,7 @@ class Reconciler:
             self._uncounted.look_again()
         now = await self._neighbours.look()
         # first: a node without a session cannot publish, and may have been taken over
-        leases = await self._leases.refresh(now)
+        leases = await self._leases.comparison.refresh(now)
         for compare in self._others:
             await compare(now)
         if await self._neighbours.publish():

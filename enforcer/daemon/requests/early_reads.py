@@ -79,7 +79,7 @@ class EarlyReads:
             for claim in claims.values():
                 claim.checked = True
             return verdict
-        self._leases.permit_over(request.permit_number)
+        self._leases.taking.permit_over(request.permit_number)
         reason = _CHANGED if all(now.values()) else "a member that btrfs has opened has no readable superblock any more"
         return request.refuse(Source.STORE, reason, "mount it again")
 

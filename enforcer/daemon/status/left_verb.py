@@ -12,6 +12,7 @@ from enforcer.daemon.control.server import Answer
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.reservations.membership import Membership
+from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Holder
 from enforcer.model.reservations.left_keys import LeftKeys, left_keys
 from enforcer.model.reservations.roster import Role
@@ -55,7 +56,7 @@ class LeftVerb:
         async with member.lock:
             pass  # a LUN that the watch is reading would be passed over
         with contextlib.suppress(EnforcerError, OSError):
-            await self._leases.leave_unused(member.lun)
+            await self._leases.releases.try_release(ResourceId(member.lun))
 
 
 def _left(member: Membership) -> LeftKeys:

@@ -36,10 +36,10 @@ from enforcer.storage.identity.system import SystemSearch
 @dataclass(frozen=True, kw_only=True)
 class Disks(Feature):
     hotplug: Hotplug
-    local: LocalDisks | None = None
+    local: LocalDisks
 
 
-async def find_devices(base: Base, kernel: Gate, outdated: OutdatedStacks | None = None) -> tuple[Devices, DiskNaming]:
+async def find_devices(base: Base, kernel: Gate, outdated: OutdatedStacks | None) -> tuple[Devices, DiskNaming]:
     """Put every device of this node into the kernel's tables, before anything is enforced.
 
     A gate that has outlived the last daemon keeps its entries until ``resume_writing``. Without the claims and the
@@ -100,7 +100,7 @@ def wired(base: Base, core: Core, naming: DiskNaming) -> Iterator[Disks]:
         yield Disks(
             hotplug=hotplug,
             local=local,
-            acting={"veto-clear": VetoVerb(leases.cleans, notice, leases.vetoes).clear},
+            acting={"veto-clear": VetoVerb(leases.vetoes.cleans, notice, leases.vetoes).clear},
             status=(naming.status,),
             on_kernel_event=(local.hear,),
             on_verdict=(multipathd.hear,),

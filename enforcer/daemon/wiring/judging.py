@@ -96,7 +96,7 @@ def _make_judge(
         new_disks=NewDisks(devices, policy, base.store_state, fencings, inherit).wait,
         compared_disks=ComparedDisks(devices, policy, base.store_state, fencings, doubts),
         cut_maps=CutMaps(base.run_dir).refuse,
-        dead_maps=partial(refuse_dead_map, leases.gone),
+        dead_maps=partial(refuse_dead_map, leases.vacancy.gone),
         pods=pods,
         pools=PoolStage(pools, devices.table.pools, tables, disks).choose,
         early=EarlyReads(devices, leases, disks),

@@ -24,7 +24,6 @@ from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.lease_news import LeaseNews
 from enforcer.daemon.leases.lease_records import LeaseRecords
-from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.leases.promises import Promises
 from enforcer.daemon.leases.raw_users import RawUsers
 from enforcer.daemon.leases.release.kept_leases import LeftoverMounts
@@ -43,6 +42,7 @@ from enforcer.daemon.usage.counts import Uses
 from enforcer.daemon.usage.uncounted_uses import UncountedUses
 from enforcer.daemon.wiring.core import Base, Core
 from enforcer.daemon.wiring.feature import Feature
+from enforcer.daemon.wiring.lease_parts import make_leases
 from enforcer.kernel.tables import Tables
 from enforcer.model.deadlines import ROUND_S
 from enforcer.model.guarantee import Ready
@@ -59,8 +59,8 @@ class Leasing(Feature):
     promises: Promises
     news: LeaseNews
     stopper: UseStopper
-    writers: UnleasedWriters | None = None
-    peer_uses: PeerUses | None = None
+    writers: UnleasedWriters
+    peer_uses: PeerUses
 
 
 def wire(
@@ -68,9 +68,9 @@ def wire(
     tables: Tables,
     devices: Devices,
     view: ClusterView,
-    change: Callable[[], Change | None] = lambda: None,
-    hear_refusal: RefusalListener | None = None,
-    disk_leases: DiskLeases | None = None,
+    change: Callable[[], Change | None],
+    hear_refusal: RefusalListener,
+    disk_leases: DiskLeases,
 ) -> Leasing:
     """Make this node's leases, which complete the core. ``change()``: of the cluster, if the settings ask for one."""
     store, me, disks, notice = base.store, base.me, base.disks, base.recorder.notice
@@ -103,7 +103,6 @@ def wire(
     news = LeaseNews(base.news)
     writers = UnleasedWriters(devices, uncounted, disks)
     binding = Binding(terms.free_marker(base.run_dir, base.settings.store), base.store_state, session.facts)
-    disk_leases = disk_leases or DiskLeases()
     tell = to_all(promises.tell, binding.hear, news.hear, LeaseRecords(notice).hear, writers.hear, disk_leases.hear)
     raw_users = RawUsers(devices, disks, base.run_dir, uses.writers, notice, base.start.cut)
     shut_down = base.start.shut_down or partial(shut_down_mounts, disks.root)
@@ -126,7 +125,7 @@ def wire(
     def fences_itself() -> bool:
         return offered(base.run_dir, Ready("")).guarantee is not Guarantee.NONE
 
-    leases = Leases(
+    leases = make_leases(
         client,
         devices,
         uses,
@@ -181,7 +180,7 @@ def wire(
         on_leases=(binding.after_round, partial(review, bystanders, reservations, leases)),
         early_loops=() if alone else (takeovers.run,),
         loops=(
-            leases.run,
+            leases.releases.run,
             promises.run,
             partial(news.run, client.session.live),
             partial(watch.run, deadlines.renew_s),

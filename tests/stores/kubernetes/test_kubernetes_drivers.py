@@ -69,9 +69,9 @@ class Machine(Snapshot):
         return await self.call(mount(target=STAGED.encode(), flags=AskFlag.READ_ONLY, **more))
 
     async def end(self):
-        self.node.leases.permit_over(5)
+        self.node.leases.taking.permit_over(5)
         self.node.leases.readers.forget_unused()
-        await self.node.leases.release_unused()
+        await self.node.leases.releases.release_unused()
 
 
 @pytest.fixture

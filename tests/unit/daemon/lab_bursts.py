@@ -143,7 +143,7 @@ class Group:
 
     def end(self, *some: int) -> None:
         for number in some:
-            self.node.leases.permit_over(100 + number)
+            self.node.leases.taking.permit_over(100 + number)
 
     @contextlib.asynccontextmanager
     async def queued(self, first: int, *others: int) -> AsyncIterator[dict[int, asyncio.Task[Verdict]]]:

@@ -73,7 +73,7 @@ async def in_use(host, stack, *, raw=False):
 
 async def restart(host):
     host.start()
-    await host.leases.adopt()
+    await host.leases.take_up()
 
 
 async def table(host, name, target="linear"):
@@ -83,7 +83,7 @@ async def table(host, name, target="linear"):
     request.found.named = DmTable("map", "", host.numbers[name], targets) if name else None
     request.found.table = DmTable("map", "", None, targets)
     request.deadline_ns = TABLE.asked_ns + int(100 * LONG_S * 1e9)
-    return await refuse_dead_map(host.leases.gone, request)
+    return await refuse_dead_map(host.leases.vacancy.gone, request)
 
 
 def error_table(host, monkeypatch):

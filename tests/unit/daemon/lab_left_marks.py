@@ -65,8 +65,8 @@ class Site:
         device = self.node.there[device] if isinstance(device, DevNum) else device
         with request_clock.running(deadline_s):
             outcome = await self.node.leases.acquire(device, 1, {}, budget_s=LONG_S, want=Want(asker=asker))
-        self.node.leases.permit_over(1)
-        await self.node.leases.release_unused()
+        self.node.leases.taking.permit_over(1)
+        await self.node.leases.releases.release_unused()
         return outcome
 
     async def lvm_asks(self, **more):
@@ -77,5 +77,7 @@ class Site:
         return await self.asks(dev, Asker(guest_disk=self.node.there[dev]), **more)
 
     async def clear(self, resource=B):
-        verb = VetoVerb(self.node.leases.cleans, lambda *said: self.notices.append(said), self.node.leases.vetoes)
+        verb = VetoVerb(
+            self.node.leases.vetoes.cleans, lambda *said: self.notices.append(said), self.node.leases.vetoes
+        )
         return await verb.clear({"resources": [str(resource)]})

@@ -21,12 +21,12 @@ from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.leases import leases as leases_module
 from enforcer.daemon.leases import session_life
 from enforcer.daemon.leases.lease_client import LeaseClient
-from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.leases.release import releases
 from enforcer.daemon.requests import default_wait
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage import counts as use_counts
 from enforcer.daemon.usage.counts import Uses
+from enforcer.daemon.wiring import lease_parts
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardState
 from enforcer.model.disks.resource import Device, DevNum, Mode, ResourceId, UseKind
@@ -39,6 +39,7 @@ from enforcer.stores.claims import Witness, judge, refusal
 from enforcer.util import clock
 from enforcer.util.errors import LeaseLost, StoreUnavailable
 from tools.rig.disks import Does, LabDisks
+from tools.rig.leases import lab_leases
 from tools.rig.tables import DictTables
 
 T = TypeVar("T")
@@ -286,7 +287,7 @@ class Node:
         self.client = LeaseClient(self.store, ME, lambda: self.session_until_ns, multi_attached=self.multi_attached)
         uses = Uses(self.tables, self.disks)
         self.reserving = self.reservations()
-        self.leases = Leases(
+        self.leases = lab_leases(
             self.client, self.devices, uses, self.disks, self.reserving, lambda *what: self.tell(*what)
         )
         for dev in self.there:
@@ -367,7 +368,7 @@ class Node:
     async def hold(self, device: Device) -> Granted:
         """Take it for a use that has begun and is over."""
         granted = await self.take(device)
-        self.leases.permit_over(1)
+        self.leases.taking.permit_over(1)
         return granted
 
     def held(self) -> dict[ResourceId, tuple[int, str]]:
@@ -391,6 +392,7 @@ def make_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     monkeypatch.setattr(marks, "WATCH_S", 0.01)
     refuse_at_once(monkeypatch)
     monkeypatch.setattr(leases_module, "boot_ns", node.now)
+    monkeypatch.setattr(lease_parts, "boot_ns", node.now)
     monkeypatch.setattr(releases, "boot_ns", node.now)
     monkeypatch.setattr(session_life, "boot_ns", node.now)
     monkeypatch.setattr(use_counts, "boot_ns", node.now)

@@ -80,7 +80,7 @@ class Site:
     async def asks(self, dev, comm="mdadm", op=Op.FILE_OPEN, **more):
         node, self.tool_runs = self.node, True
         verdict = (await self.court.judging(entry(op, dev, comm=comm.encode(), tid=os.getpid(), **more)))[1]
-        node.leases.permit_over(5)
+        node.leases.taking.permit_over(5)
         return verdict
 
     async def zfs(self, command, config=MIRROR):
@@ -94,7 +94,7 @@ class Site:
             await self.watch.look()
             await self.late.look(self.node.now())
             await self.older.cover(SimpleNamespace(found=lambda device, _: self.conflicts.append(device.resources)))
-            await self.node.leases.release_unused()
+            await self.node.leases.releases.release_unused()
         return set(self.store.ours())
 
     def admitted(self):

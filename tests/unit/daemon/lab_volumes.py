@@ -69,7 +69,7 @@ class Shared:
         assert (await self.open(dev)).token
         self.node.count(dev, uses=1)
         self.node.tables.uses[dev.to_kernel()] = abi.Use(dev=dev.to_kernel(), tgid=GUEST, flags=abi.UseFlag.BY_PROGRAM)
-        self.node.leases.permit_over(entry().number)
+        self.node.leases.taking.permit_over(entry().number)
 
     async def load(self, dev: DevNum, first: int, length: int) -> Verdict:
         """Only the request: the map stays as it is."""

@@ -22,11 +22,6 @@ from enforcer.util.clock import boot_ns
 Adoption = tuple[str, Mapping[str, object]]  # the sentence and the facts of a note in the audit log
 
 
-async def adopt(ledger: Ledger, uses: Uses, paths: PathChecks) -> list[str]:
-    """See Leases.adopt."""
-    return [sentence for sentence, _ in await take_up(ledger, uses, paths)]
-
-
 async def take_up(ledger: Ledger, uses: Uses, paths: PathChecks) -> list[Adoption]:
     """See Leases.take_up."""
     old = await ledger.store.forget_old_boots()

@@ -28,7 +28,7 @@ class GrantChecks:
     cluster: RememberedCluster
     uses: Uses
     store: StoreState
-    hear_refusal: RefusalListener | None
+    hear_refusal: RefusalListener
 
     def new_in(self, need: Need, held: Mapping[ResourceId, Held]) -> list[ResourceId]:
         """Select the resources that this node may not use in the wanted way yet."""

@@ -56,7 +56,7 @@ def covers(have: Mode, wanted: Mode) -> bool:
 class Sharing:
     """Looks at what is held; changes nothing."""
 
-    def __init__(self, held: Holdings, devices: LeaseEntries, uses: Uses, readers: Readers | None = None) -> None:
+    def __init__(self, held: Holdings, devices: LeaseEntries, uses: Uses, readers: Readers) -> None:
         self._held, self._devices, self._uses, self._readers = held, devices, uses, readers
 
     def left_over(self, wanted: Collection[ResourceId], want: Want) -> set[ResourceId]:
@@ -70,7 +70,7 @@ class Sharing:
             held = (self._held.get(h) if (h := most_specific(self._held, r)) else None for r in device.resources)
             unbroken = all(h is not None and h.life.live and h.lease.token == want.read_under for h in held)
             return None if unbroken else Denied(Standing.UNKNOWN, STALE_READER, remedy=UMOUNT_FIRST)
-        if self._readers is None or want.mode is Mode.PR:
+        if want.mode is Mode.PR:
             return None
         if itself and device.dev not in self._readers:
             return None  # to list the table, the kernel walks all its buckets

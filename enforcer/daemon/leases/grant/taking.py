@@ -67,9 +67,9 @@ class Taking:
         waivers: Waivers,
         vetoes: Vetoes,
         disks: DiskChecks,
-        binding: Binding | None = None,
-        checks: GrantChecks | None = None,
-        fences_itself: Callable[[], bool] = lambda: False,
+        binding: Binding,
+        checks: GrantChecks,
+        fences_itself: Callable[[], bool],
     ) -> None:
         self._fences_itself = fences_itself
         self._checks = checks
@@ -186,7 +186,7 @@ class Taking:
         async with contextlib.AsyncExitStack() as pool_turn:
             # All members of a pool need its turn, so it is had for the store alone, and always after that of disks.
             await pool_turn.enter_async_context(self._turns.of(need.resources - disks))
-            with self._binding or contextlib.nullcontext():
+            with self._binding:
                 outcome = await self._ask_and_evict(me, others, asked_ns, end_ns)
                 if isinstance(outcome, Denied):
                     return await self._refused(need, outcome)
@@ -194,7 +194,7 @@ class Taking:
 
     async def _refused(self, need: Need, denied: Denied) -> Denied:
         self._learn(denied)
-        if denied.blocking and self._checks and self._checks.hear_refusal:
+        if denied.blocking:
             await self._checks.hear_refusal(need.device, denied.blocking)
         return self._for_reader(need, denied)
 
@@ -256,7 +256,7 @@ class Taking:
         return denied
 
     def _with_new(self, need: Need) -> Need:
-        return replace(need, new=tuple(self._checks.new_in(need, self._held))) if self._checks else need
+        return replace(need, new=tuple(self._checks.new_in(need, self._held)))
 
     def _left_s(self, end_ns: int) -> float:
         return (end_ns - self._now_ns()) / 1e9
@@ -325,7 +325,7 @@ class Taking:
         return None
 
     async def _check_cluster(self, need: Need, left_s: float, *, granted: bool = False) -> Denied | None:
-        if self._checks is None or not need.new:
+        if not need.new:
             return None
         return await self._checks.against(need.device, need.new, need.want.mode, left_s, granted=granted)
 
@@ -399,7 +399,7 @@ class Taking:
         if denied.standing is Standing.ELSEWHERE:
             self._others.learn(denied.blocking)
             self._ledger.publish()
-        elif self._binding is not None:
+        else:
             self._binding.doubt()
 
     # -- the steps after a grant ---------------------------------------------------------------------------------------

@@ -35,7 +35,7 @@ class IdleLuns:
         vacancy: Vacancy,
         vetoes: Vetoes,
         freshness: Freshness,
-        checks: GrantChecks | None = None,
+        checks: GrantChecks,
     ) -> None:
         self._checks = checks
         self._ledger, self._devices, self._paths = ledger, ledger.devices, paths
@@ -69,8 +69,7 @@ class IdleLuns:
                 await self._give_back(outcome)
 
     async def _must_pass_checks(self, disk: Device, *, granted: bool) -> None:
-        checks = self._checks
-        if checks and (denied := await checks.against(disk, disk.resources, Mode.EX, ASK_S, granted=granted)):
+        if denied := await self._checks.against(disk, disk.resources, Mode.EX, ASK_S, granted=granted):
             raise _not_idle(disk, denied.reason, denied.remedy)
 
     def _must_be_guarded(self, disk: Device) -> None:

@@ -176,7 +176,7 @@ class LettingGo:
         outdated = [name for name, entries in self._notes.items() if self._is_outdated(entries, leaving)]
         told = {entry for name, entries in self._notes.items() if name not in outdated for entry in entries}
         new = sorted(leaving.keys() - told)
-        self._leases.look_soon(leaving[entry] for entry in new)  # an older use has ended without an event
+        self._leases.releases.look_soon(leaving[entry] for entry in new)  # an older use has ended without an event
         for first in range(0, len(new), _IN_A_NOTE):
             entries = {entry: leaving[entry] for entry in new[first : first + _IN_A_NOTE]}
             self._notes[f"{_LEAVING}-{next(self._numbers)}"] = entries

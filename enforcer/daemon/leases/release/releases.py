@@ -65,7 +65,7 @@ class Releases:
         uses: Uses,
         partitions: PartitionTables,
         vacancy: Vacancy,
-        cleans: CleanReleases | None = None,
+        cleans: CleanReleases,
     ) -> None:
         self._cleans = cleans
         self._ledger, self._held, self._devices = ledger, ledger.held, ledger.devices
@@ -234,8 +234,7 @@ class Releases:
             self._held.happened(resource, lifecycle.Unused())
             self._held.happened(resource, lifecycle.Looked(unused=True))
             self._ledger.publish()
-            if self._cleans is not None:
-                self._cleans.drop(resource)
+            self._cleans.drop(resource)
             with contextlib.suppress(LeaseLost):  # an earlier try has arrived
                 await self._ledger.store.release(frozenset({resource}), held.lease.token)
             self._held.happened(resource, lifecycle.Released())
@@ -336,10 +335,7 @@ class Releases:
                 await self._give_up(resource, held)
             cause, what = Cause.STORE, _NOT_TAKEN_BACK
             held.release_sent = True
-            if self._cleans is not None:
-                await self._cleans.release(held.lease, unused=held.stale, wait_for=wait_for)
-            else:
-                await wait_for(self._ledger.store.release(frozenset({resource}), held.lease.token))
+            await self._cleans.release(held.lease, unused=held.stale, wait_for=wait_for)
         except LeaseLost as lost:
             log.info("%s: already released: %s", resource, lost)
         except (EnforcerError, OSError) as error:

@@ -39,7 +39,7 @@ async def give_back(
     async def release() -> None:
         if find_pools is not None:
             await find_pools()
-        await leases.release_unused()
+        await leases.releases.release_unused()
 
     async def release_all() -> None:
         await release()

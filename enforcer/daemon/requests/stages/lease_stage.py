@@ -96,14 +96,14 @@ class LeaseStage:
             return await self._denied(request, outcome, takes_over=takes_over)
         shares = any(lease.mode is Mode.CW for lease in outcome.leases)
         if shares and request.ask_writers and (denied := await during(_WRITERS, request.ask_writers())):
-            self._leases.permit_over(request.permit_number)
+            self._leases.taking.permit_over(request.permit_number)
             return await self._denied(request, denied)
         if request.found.no_use:
             self._leases.keep_for_lost(outcome.leases)
         if boot_ns() - asked_ns > STALE_S * 1e9:  # the manager may have changed its mind
             objection = await self._consent.ask(request)
             if objection is not None:
-                self._leases.permit_over(request.permit_number)
+                self._leases.taking.permit_over(request.permit_number)
                 return objection if objection.least_s else objection.verdict
         reason = "the lease is held here" + (FOR_A_READER if request.want.mode is Mode.PR else "")
         if self._leases.waivers.needed():

@@ -112,7 +112,7 @@ class ReaderStage:
         """Permit it without a lease. It begins with what is on the disk now."""
         for dev in members:
             if (known := self._devices.known.get(dev)) is not None:
-                await self._leases.release_left_over(known.device, request.want)
+                await self._leases.taking.release_left_over(known.device, request.want)
             try:
                 await self._disks.ask(CACHES, dev, partial(caches.drop_caches, self._disks, dev))
             except OSError as error:

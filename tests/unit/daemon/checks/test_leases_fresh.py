@@ -66,7 +66,7 @@ def test_a_refusal_for_its_caches_is_no_permit(node: Node) -> None:
     async def scenario() -> None:
         node.disks.fail(Does.DROP, SECOND, BUSY)
         await node.refused(node.there[SECOND])
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.store.ours() == {}
 
     run(scenario())
@@ -190,8 +190,8 @@ def test_a_table_that_has_not_changed_is_not_listed_again(node: Node, kind: int,
         for request in (1, 2):
             node.store.turns = {A.lun: (OTHER.node, request)}
             await node.take(node.there[PART], request)
-            node.leases.permit_over(request)
-            await node.leases.release_unused()
+            node.leases.taking.permit_over(request)
+            await node.leases.releases.release_unused()
         assert node.disks.times(Does.LIST, DISK) == lists
         node.disks.partition(DISK, 4096, 64, kind=kind)
         assert "partition table on sda" in (await node.refused(node.there[PART], 3)).reason
@@ -233,7 +233,7 @@ def test_a_piece_of_a_map_is_compared_as_a_partition_is(node: Node) -> None:
 def test_a_late_grant_is_stale(node: Node) -> None:
     async def scenario() -> None:
         node.store.hold(B, ME)
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         node.store.calls.clear()
         await node.take(node.there[SECOND])
         assert [dev for dev, _ in node.dropped] == [SECOND]
@@ -246,7 +246,7 @@ def test_a_grant_of_the_one_before_us_is_stale(node: Node) -> None:
 
     async def scenario() -> None:
         node.store.hold(B, ME)
-        await node.leases.adopt()
+        await node.leases.take_up()
         await node.take(node.there[SECOND])
         assert [dev for dev, _ in node.dropped] == [SECOND]
 
@@ -270,14 +270,14 @@ def test_what_another_node_had_is_forgotten_even_if_nobody_saw_it_there(node: No
 
     async def scenario() -> None:
         node.store.turns = {B.lun: (OTHER.node, 7), A.lun: (ME.node, 8)}
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         await until(lambda: node.dropped)
         assert [dev for dev, _ in node.dropped] == [SECOND]
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         await asyncio.sleep(0.05)
         assert len(node.dropped) == 1, "once for each grant"
         node.store.turns[B.lun] = (OTHER.node, 9)
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         await until(lambda: len(node.dropped) == 2)
 
     run(scenario())
@@ -286,10 +286,10 @@ def test_what_another_node_had_is_forgotten_even_if_nobody_saw_it_there(node: No
 def test_what_another_node_lets_go_is_forgotten(node: Node) -> None:
     async def scenario() -> None:
         node.store.hold(B)
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         assert node.dropped == []
         node.store.records.clear()
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         await until(lambda: node.dropped)
         assert [dev for dev, _ in node.dropped] == [SECOND]
 
@@ -300,10 +300,10 @@ def test_what_another_node_lets_go_is_forgotten(node: Node) -> None:
 def test_an_unguarded_partition_beside_a_released_one_is_opened_only_for_a_reader(node: Node, readers: int) -> None:
     async def scenario() -> None:
         node.store.hold(A2)
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         node.store.records.clear()
-        await node.leases.refresh()
-        await until(lambda: not node.leases._freshness._dropping)
+        await node.leases.comparison.refresh()
+        await until(lambda: not node.leases.comparison._freshness._dropping)
 
     off = Rule("off", SAN.on, RuleMode.OFF, Match(device=(str(A1),)))
     node.policy = Policy(rules=(off, SAN), generation=8)

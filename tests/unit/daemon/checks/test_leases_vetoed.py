@@ -51,7 +51,7 @@ def clean(node: Node, dev: DevNum) -> None:
 async def let_go(node: Node, dev: DevNum = SECOND, resource: Any = B, holder: Holder = OTHER) -> None:
     """The daemon sees another node's lease, and then that it is gone."""
     lease = node.store.hold(resource, holder)
-    await node.leases.refresh()
+    await node.leases.comparison.refresh()
     del node.store.records[resource, lease.holder.node]
 
 
@@ -72,7 +72,7 @@ def test_what_is_vetoed_is_given_back_and_asked_again(node: Node) -> None:
         await node.refused(node.there[SECOND], 1)
         await node.refused(node.there[SECOND], 2)  # before it was given back: held, and still not usable
         assert node.looked() == [SECOND, SECOND] and node.entry(SECOND).state != GuardState.LIVE
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.store.ours() == {} and node.held() == {}
         clean(node, SECOND)
         await node.take(node.there[SECOND], 3)
@@ -97,7 +97,7 @@ def test_our_own_mark_of_an_earlier_boot_is_no_objection_unless_it_moves(node: N
         still(node, SECOND, owner)
         await node.hold(node.there[SECOND])
         assert node.looked() == [SECOND, SECOND]
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         moving(node, SECOND, owner)
         denied = await node.refused(node.there[SECOND])
         assert denied.veto == "ext4-mmp" and denied.reason.endswith("and it is still being written")
@@ -122,7 +122,7 @@ def test_who_gave_its_lease_back_left_an_old_mark_unless_it_moves(node: Node, mo
     async def story() -> None:
         (moving if moves else still)(node, SECOND, THEIRS, written_s=time.time())
         await let_go(node)
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         if moves:
             assert (await node.refused(node.there[SECOND])).veto == "ext4-mmp"
         else:
@@ -144,7 +144,7 @@ def test_a_release_elsewhere_says_nothing_of_this_disk(node: Node) -> None:
     async def story() -> None:
         still(node, SECOND, THEIRS)
         await let_go(node, PART, A1)
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         assert (await node.refused(node.there[SECOND])).veto
         still(node, PART2, THEIRS)  # another partition of that disk
         assert (await node.refused(node.there[PART2])).veto
@@ -155,10 +155,10 @@ def test_a_release_elsewhere_says_nothing_of_this_disk(node: Node) -> None:
 def test_a_node_that_took_it_again_has_not_let_go(node: Node) -> None:
     async def story() -> None:
         await let_go(node)
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         node.store.hold(B)
-        await node.leases.refresh()
-        assert node.leases._vetoes._released({B}) == []
+        await node.leases.comparison.refresh()
+        assert node.leases.vetoes._released({B}) == []
         assert (await node.refused(node.there[SECOND])).standing is Standing.ELSEWHERE
         assert node.looked() == []  # the store said no already
 
@@ -169,7 +169,7 @@ def test_a_mark_made_after_the_release_is_a_new_use(node: Node) -> None:
     async def story() -> None:
         still(node, SECOND, THEIRS, written_s=time.time() + 3600)
         await let_go(node)
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         assert (
             "newer than what is known of node-2: it released its lease"
             in (await node.refused(node.there[SECOND])).reason
@@ -201,8 +201,8 @@ def test_the_stores_fencing_facts_outlive_the_daemon(node: Node, who: str, ago_s
 def test_a_fencing_fact_is_newer_than_a_release(node: Node) -> None:
     async def story() -> None:
         await let_go(node)
-        await node.leases.refresh()
-        node.leases._vetoes._let_go[B.lun][B]["node-2"] = Silence(time.time() - 7200, "it released its lease")
+        await node.leases.comparison.refresh()
+        node.leases.vetoes._let_go[B.lun][B]["node-2"] = Silence(time.time() - 7200, "it released its lease")
         still(node, SECOND, THEIRS, written_s=time.time() - 5)
         node.store.fenced = {("node-2", "boot-9"): datetime.now(UTC).isoformat()}
         await node.take(node.there[SECOND])
@@ -259,12 +259,12 @@ def test_a_whole_disk_is_asked_for_all_its_parts_and_a_part_for_the_disk(node: N
     async def story() -> None:
         await node.hold(node.there[DISK])
         assert set(node.looked()) == {DISK, PART, PART2}
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         node.disks.done.clear()
         still(node, PART2, THEIRS)
         await node.hold(node.there[PART])
         assert set(node.looked()) == {DISK, PART}  # what stands on p2 says nothing of p1
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert "sda2: " in (await node.refused(node.there[DISK])).reason
 
     run(story())
@@ -329,7 +329,7 @@ def test_two_callers_of_one_disk_take_turns_and_are_both_refused(node: Node) -> 
         still(node, SECOND, THEIRS)
         both = await asyncio.gather(*(node.refused(node.there[SECOND], i) for i in (1, 2)))
         assert [denied.veto for denied in both] == ["ext4-mmp", "ext4-mmp"]
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.store.ours() == {} and A not in node.held()
 
     run(story())

@@ -107,7 +107,7 @@ async def test_a_node_that_lists_no_unleased_uses_excuses_no_system_id_until_it_
 async def test_a_group_moves_away_from_a_node_of_0_4_whose_release_was_seen(site):
     site.store.seen = (OF_0_4,)
     site.store.hold(B, OF_0_4.holder)
-    await site.node.leases.refresh()
+    await site.node.leases.comparison.refresh()
     site.store.records.clear()
     assert works(await site.asks())
 
@@ -222,7 +222,7 @@ async def test_the_fencing_of_its_last_boot_excuses_a_nodes_system_id(site, boot
 async def test_a_release_that_was_seen_excuses_the_system_id_of_a_node_that_has_left_enforcing(site, how, excused):
     site.store.seen = (peer(**how),)
     site.store.hold(B)
-    await site.node.leases.refresh()
+    await site.node.leases.comparison.refresh()
     site.store.records.clear()
     assert works(await site.asks()) is excused
 
@@ -248,9 +248,9 @@ async def test_a_release_that_was_seen_excuses_no_owner_that_may_write_to_a_volu
     metadata = inside(A2, METADATA)
     site.node.disks.write(PART2, 0, PV)
     site.store.hold(metadata)
-    await site.node.leases.refresh()
+    await site.node.leases.comparison.refresh()
     site.store.records.clear()
-    await site.node.leases.refresh()
+    await site.node.leases.comparison.refresh()
     site.store.seen, site.store.leases = (peer(live=False),), leases
     assert works(await site.asks(replace(site.node.there[PART2], resources=(metadata,)))) is excused
 
@@ -424,7 +424,7 @@ async def test_a_mark_that_is_being_written_cannot_be_cleared(site):
 @pytest.mark.parametrize("then", ["stands still", "is written", "cannot be read"])
 @story
 async def test_the_record_of_a_clean_umount_stays_unless_the_command_succeeds(site, then):
-    cleans = site.node.leases.cleans
+    cleans = site.node.leases.vetoes.cleans
     cleans.granted(Granted(1, (), True, (CleanRelease(B, "node-1", "noon", "clean"),)))
     site.content = lambda now_s: mmp("stranger", beat=1 + now_s * (then == "is written"))
     first = await site.clear()

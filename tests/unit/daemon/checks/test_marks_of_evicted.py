@@ -34,14 +34,14 @@ async def test_an_eviction_in_the_roster_excuses_the_marks_of_that_node(node, ow
 async def test_a_lease_that_has_gone_excuses_the_mark_with_its_host_name(node):
     node.disks.write(SECOND, 0, mmp(HOST, written_s=time.time()))
     node.store.hold(B, facts={"host": HOST})
-    await node.leases.refresh()
+    await node.leases.comparison.refresh()
     node.store.records.clear()
     await node.take(node.there[SECOND])
 
 
 async def before_eviction(node, want=None, liveness=Liveness.PREEMPTIBLE):
     denied = refusal((HeldLease(node.store.hold(B, facts={"host": HOST}), liveness),))
-    return await foreseen(node.leases._vetoes, denied, [B], want or Want())
+    return await foreseen(node.leases.vetoes, denied, [B], want or Want())
 
 
 @pytest.mark.parametrize(("mark", "veto"), [(mmp(HOST), None), (mmp("stranger"), "ext4-mmp"), (PV, "lvm-system-id")])

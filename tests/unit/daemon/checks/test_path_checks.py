@@ -19,7 +19,6 @@ from enforcer.daemon.checks.paths import PathChecks
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.leases.lease_client import LeaseClient
-from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.usage.counts import Uses
 from enforcer.model.disks.resource import DevNum
@@ -28,6 +27,7 @@ from enforcer.policy.rules import Defaults, Policy
 from enforcer.storage.identity.system import SystemDevices
 from enforcer.storage.usage.scan import Usage
 from tools.rig.disks import LabDisks
+from tools.rig.leases import lab_leases
 from tools.rig.machine import Machine, naa, page, page83
 from tools.rig.tables import DictTables
 
@@ -64,7 +64,7 @@ class Host:
         reservations = Reservations(self.devices, self.store, ME, self.array, luns, lambda _: (0, 0))
         client = LeaseClient(self.store, ME, lambda: None)
         paths = PathChecks(self.devices, self.array, lambda _kind, sentence: self.alarms.append(sentence))
-        self.leases = Leases(client, self.devices, Uses(tables, self.array), self.array, reservations, paths=paths)
+        self.leases = lab_leases(client, self.devices, Uses(tables, self.array), self.array, reservations, paths=paths)
         for dev in identities.devices():
             self.array.write(dev, 0, b"")
             self.devices.scanner.classify(dev)

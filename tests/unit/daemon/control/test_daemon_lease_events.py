@@ -36,14 +36,14 @@ def test_a_lease_is_told_when_it_is_taken_given_back_or_lost(node: Node) -> None
         subscriber = await subscribe(mounting.news)
         second = node.there[SECOND]
         await node.hold(second)
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         _, taken, gone = await subscriber.next(3)
         assert words([taken, gone]) == ["lease-taken", "lease-gone"] and gone["why"] == "given back"
         assert (taken["resource"], taken["mode"], taken["token"]) == ("wwn-b", "EX", gone["token"])
         node.count(SECOND, uses=1)
         await node.hold(second)
         del node.store.records[B, "node-1"]
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         _, lost = await subscriber.next(2)
         assert (lost["event"], lost["why"]) == ("lease-gone", "lost")
 
@@ -129,8 +129,8 @@ def test_a_session_that_was_not_renewed_loses_all_leases_until_it_goes_on(node: 
         assert (lost["event"], lost["why"], lost["id"]) == ("lease-gone", "lost", before["id"])
         assert (again["event"], again["token"]) == ("lease-taken", before["token"])
         mounting.leases.session(live=False)
-        node.leases.permit_over(1)
-        await node.leases.release_unused()
+        node.leases.taking.permit_over(1)
+        await node.leases.releases.release_unused()
         await subscriber.next()
         assert subscriber.told == [], "it was told as lost already"
 

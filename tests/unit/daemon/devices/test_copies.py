@@ -113,7 +113,7 @@ async def test_a_watch_that_is_longer_than_the_deadline_goes_on_until_the_next_t
     copy.content = lambda now_s: mounted(update_s=20, beat=1 + changes * (now_s // 20))
     denied = await copy.asks(deadline_s=20)
     assert "must stay unchanged for 41 s" in denied.reason and denied.remedy.startswith("try again in 41 s")
-    await copy.node.leases.release_unused()
+    await copy.node.leases.releases.release_unused()
     assert not copy.node.store.ours()
     copy.now_s += 41
     assert isinstance(await copy.asks(deadline_s=20), Denied) is changes
@@ -124,7 +124,7 @@ async def test_a_watch_that_is_longer_than_the_deadline_goes_on_until_the_next_t
 async def test_the_record_of_an_older_copy_does_not_refuse_a_newer_one(copy, court, key, written, works):
     court.rules(replace(COPIES, copy=key))
     record = CleanRelease(B, "node-1", "noon", str(recovery.state(ext4_head(b"u", mounts=1, mounted_s=100))))
-    copy.node.leases.cleans.granted(Granted(1, (), True, (record,)))
+    copy.node.leases.vetoes.cleans.granted(Granted(1, (), True, (record,)))
     copy.content = lambda now_s: ext4_head(b"u", mounts=2 + written * now_s, mounted_s=200, needs_recovery=True)
     outcome = await copy.asks()
     assert isinstance(outcome, Granted) if works else outcome.veto == "ext4-recovery"
@@ -159,9 +159,9 @@ async def test_only_the_lease_of_a_copy_tells_other_nodes_so(copy):
 @story
 async def test_nobody_is_evicted_before_the_mark_has_stood_still(copy):
     denied = refusal((HeldLease(copy.node.store.hold(B, OTHER), Liveness.PREEMPTIBLE),))
-    assert (await foreseen(copy.node.leases._vetoes, denied, [B], Want())).veto == "ext4-mmp"
+    assert (await foreseen(copy.node.leases.vetoes, denied, [B], Want())).veto == "ext4-mmp"
     copy.now_s += 11
-    assert await foreseen(copy.node.leases._vetoes, denied, [B], Want()) is None
+    assert await foreseen(copy.node.leases.vetoes, denied, [B], Want()) is None
 
 
 _MOUNTS = frozenset({UseKind.MOUNT})
@@ -180,7 +180,7 @@ _MOUNTS = frozenset({UseKind.MOUNT})
 @story
 async def test_the_first_rule_that_leases_a_lun_says_whether_it_is_a_copy(court, rules, is_copy):
     court.rules(*rules)
-    assert court.node.leases._vetoes.are_copies([B]) is is_copy
+    assert court.node.leases.vetoes.are_copies([B]) is is_copy
 
 
 @story

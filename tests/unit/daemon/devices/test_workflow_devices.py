@@ -63,7 +63,7 @@ def known(*names: ResourceId, minor: int = 0, problem: str = "", guarding: Guard
 
 
 def remember(table: Devices, known: Known) -> None:
-    table.remember(known)
+    table.catalogue.remember(known)
     table.table.write(known)
 
 
@@ -166,7 +166,7 @@ def test_forgotten_devices_leave_the_table() -> None:
     table = devices()
     one = known(ResourceId("wwn-a"))
     remember(table, one)
-    table.forget(one.device.dev)
+    table.classifier.forget(one.device.dev)
     guard: Guards = table.table._tables.guard
     assert guard == {} and table.known == {}
 
@@ -179,7 +179,7 @@ def test_a_device_that_is_gone_but_open_goes_on_to_count(counts: abi.Ledger) -> 
     remember(table, one)
     publish(table, {a: Grip(Hold.LIVE, 1)})
     table.table._tables.ledger[one.device.dev.to_kernel()] = counts
-    table.forget(one.device.dev)
+    table.classifier.forget(one.device.dev)
     guard: Guards = table.table._tables.guard
     assert guard == {} and table.entries.counted_for(a) == [one.device.dev]
 

@@ -44,7 +44,7 @@ class Watched:
             self.looks.append,
             late=self.late.get,
         )
-        node.leases._releases._wake.clear()
+        node.leases.releases._wake.clear()
 
     def on(self, kind: EventKind, dev: DevNum = SECOND, **more: Any) -> None:
         event = {
@@ -60,7 +60,7 @@ class Watched:
 
     @property
     def woken(self) -> bool:
-        return self.node.leases._releases._wake.is_set()
+        return self.node.leases.releases._wake.is_set()
 
 
 @pytest.fixture
@@ -103,7 +103,7 @@ def test_a_refusal_of_the_guard_has_one_record(watched: Watched, state: int, rea
 def _held_by_other(watched: Watched) -> None:
     watched.node.store.hold(B)
     watched.node.store.hold(A)  # of another LUN: not in the way
-    run(watched.node.leases.refresh())
+    run(watched.node.leases.comparison.refresh())
 
 
 @pytest.mark.parametrize("state", [GuardState.ELSEWHERE, GuardState.FREE])
@@ -256,10 +256,10 @@ def test_a_mount_ends_its_permit(watched: Watched) -> None:
     async def scenario() -> None:
         await watched.node.take(watched.node.there[SECOND], 5)
         await watched.node.take(watched.node.there[PART], 6)
-        watched.node.leases._releases._wake.clear()
+        watched.node.leases.releases._wake.clear()
         watched.on(EventKind.MOUNT_DONE, error=-errno.EINVAL)
         assert watched.woken and watched.records == []
-        await watched.node.leases.release_unused()
+        await watched.node.leases.releases.release_unused()
         assert B not in watched.node.store.ours() and len(watched.node.store.ours()) == 1
 
     run(scenario())

@@ -72,7 +72,7 @@ class Kernel:
         )
         judge = AnswerInTime(stages, nothing, policy, devices.catalogue, "etcd")
         tables: Any = SimpleNamespace(asks=self.table)
-        leases: Any = SimpleNamespace(permit_over=self.over.append)
+        leases: Any = SimpleNamespace(taking=SimpleNamespace(permit_over=self.over.append))
         recorder: Any = SimpleNamespace(noticed=self.began_to_read.append, verdict=self.record)
         self.requests = PendingRequests(tables, judge, leases, recorder, self.answer)
 

@@ -114,7 +114,7 @@ async def test_a_use_is_permitted_whichever_answer_is_slow(site: Site, monkeypat
         assert verdict.effect is Effect.PERMIT and node.store.ours(), (number, verdict.reason)
         if not holds.held:
             break
-        node.leases.permit_over(5)
+        node.leases.taking.permit_over(5)
         node.leases.partitions.forget(DISK)
         assert not await site.settles()
     assert number > 5
@@ -297,10 +297,10 @@ async def test_the_cluster_manager_gets_the_callers_time_and_the_permit_outlasts
     with request_clock.running(LONG_S):
         await node.take(node.there[DISK])
         node.pass_s(SLOW_S)
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert set(node.store.ours()) == {A}
     node.pass_s(SLOW_S)
-    await node.leases.release_unused()
+    await node.leases.releases.release_unused()
     assert not node.store.ours()
 
 
@@ -346,7 +346,7 @@ async def test_a_refused_spare_costs_no_other_disk_of_the_import_its_lease(site:
         if dev == SECOND and B in node.store.ours():
             permitted.set()
             await until(lambda: (THIRD, Effect.REFUSE) in site.recorded)
-            await node.leases.release_unused()
+            await node.leases.releases.release_unused()
         return await label(dev, kind)
 
     node.disks.first[Does.MARKS, THIRD] = unreadable
@@ -362,7 +362,7 @@ async def test_a_member_is_refused_if_its_pool_is_lost_while_its_disk_is_slow(si
     asking = asyncio.ensure_future(site.asks(SECOND))
     await until(node.looked)
     del node.store.records[BOOKS.resource, ME.node]
-    await node.leases.refresh()
+    await node.leases.comparison.refresh()
     goes_on.set()
     assert "its pool has gone" in (await asking).reason
 

@@ -108,7 +108,7 @@ def test_a_read_only_mount_of_a_read_only_many_claim_is_a_reader_and_leaves_the_
     assert court.judge(staged(AskFlag.READ_ONLY))[1].reader
     assert (kubelet.modes, kubelet.read_only) == ([Mode.PR], True)
     node.count(SECOND, uses=1)
-    node.leases.permit_over(5)
+    node.leases.taking.permit_over(5)
     node.pass_s(600)
     run(kubelet.flags.take_back_unused())
     assert kubelet.read_only
@@ -131,7 +131,7 @@ def test_the_flag_of_an_administrator_stays(court, node, kubelet):
     kubelet.claim("ReadOnlyMany")
     node.disks.does(Does.SETRO, SECOND)
     court.judge(staged(AskFlag.READ_ONLY))
-    node.leases.permit_over(5)
+    node.leases.taking.permit_over(5)
     node.leases.readers.forget_unused()
     node.pass_s(600)
     run(kubelet.flags.take_back_unused())

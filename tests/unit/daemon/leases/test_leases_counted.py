@@ -25,7 +25,7 @@ def test_a_leaked_count_is_written_off(node: Node) -> None:
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         node.count(SECOND, inflight=1)
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert (
             node.store.ours() == {} and node.disks.times(Does.COUNT, SECOND) == 2
         )  # before CLOSING, and once more after
@@ -34,7 +34,7 @@ def test_a_leaked_count_is_written_off(node: Node) -> None:
         node.count(SECOND, inflight=1)  # somebody is on the way
         node.opening(SECOND)
         node.pass_s(10)
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.store.ours() and node.state(SECOND) is GuardState.LIVE
 
     run(scenario())
@@ -45,10 +45,10 @@ def test_a_count_is_not_written_off_while_somebody_opens(node: Node) -> None:
         await node.hold(node.there[SECOND])
         node.count(SECOND, inflight=1)
         node.opening(PART, SECOND)
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.store.ours() and node.state(SECOND) is GuardState.LIVE and node.disks.times(Does.COUNT, SECOND) == 0
         node.opening(PART)
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.store.ours() == {}
 
     run(scenario())
@@ -59,13 +59,13 @@ def test_a_count_is_not_written_off_while_somebody_uses_it(node: Node) -> None:
         await node.hold(node.there[SECOND])
         node.count(SECOND, inflight=1)
         node.openers[SECOND] = 1  # an export without a holder: in no mount table and no exclusive open
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.disks.times(Does.COUNT, SECOND) == 1 and node.store.ours() and node.state(SECOND) is GuardState.LIVE
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.disks.times(Does.COUNT, SECOND) == 1  # not at every wake
         node.pass_s(4)
         node.openers.clear()
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.store.ours() == {}
 
     run(scenario())
@@ -77,7 +77,7 @@ def test_a_count_that_moves_during_the_look_is_alive(node: Node, then: dict[str,
         await node.hold(node.there[SECOND])
         node.count(SECOND, inflight=1)
         node.disks.first[Does.COUNT, SECOND] = lambda: node.count(SECOND, **then)
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.store.ours() and node.state(SECOND) is GuardState.LIVE
 
     run(scenario())
@@ -88,12 +88,12 @@ def test_a_count_that_goes_down_during_the_look_is_not_written_off(node: Node) -
         await node.hold(node.there[SECOND])
         node.count(SECOND, inflight=1)
         node.disks.first[Does.COUNT, SECOND] = lambda: node.count(SECOND)
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         await node.hold(node.there[SECOND])
         node.count(SECOND, inflight=1)  # another open, and this one is real
         node.opening(SECOND)
         node.pass_s(10)
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.store.ours() and node.state(SECOND) is GuardState.LIVE
 
     run(scenario())
@@ -105,12 +105,12 @@ def test_uses_that_nobody_counted_are_looked_for(node: Node) -> None:
         node.devices.classifier.note_use(SECOND, Usage(mounted_at=["/srv"]))
         assert await node.leases.take_in_use(node.devices.known[SECOND].device, budget_s=LONG_S) is None
         for _ in range(3):
-            await node.leases.release_unused()
+            await node.leases.releases.release_unused()
             node.pass_s(2)
         assert node.state(SECOND) is GuardState.LIVE and node.scans == 1  # every five seconds
         node.used.clear()
         node.pass_s(2)
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.store.ours() == {} and node.scans == 2
 
     run(scenario())
@@ -123,7 +123,7 @@ def test_an_uncounted_use_with_a_leaked_count_ends_too(node: Node) -> None:
         assert await node.leases.take_in_use(in_use, budget_s=LONG_S) is None
         for _ in range(20):
             node.pass_s(1)
-            await node.leases.release_unused()
+            await node.leases.releases.release_unused()
         assert node.store.ours() == {}
 
     run(scenario())
@@ -138,18 +138,18 @@ def test_what_is_in_use_keeps_a_lease_that_was_refused_after_the_grant(node: Nod
         in_use = replace(node.there[SECOND], in_use="mounted at /srv")
         for _ in range(3):
             assert await node.leases.take_in_use(in_use, budget_s=LONG_S) is not None
-            await node.leases.release_unused()
+            await node.leases.releases.release_unused()
             assert node.store.ours() and node.state(SECOND) is GuardState.FREE
 
     run(scenario())
 
 
 async def _kept_until_it_is_over(node: Node) -> None:
-    await node.leases.release_unused()
+    await node.leases.releases.release_unused()
     assert node.store.ours()
     node.used.clear()
     node.pass_s(6)
-    await node.leases.release_unused()
+    await node.leases.releases.release_unused()
     assert node.store.ours() == {}
 
 
@@ -163,12 +163,12 @@ def test_who_writes_uncounted_keeps_a_lease_that_was_refused_or_is_just_taken_up
         node.disks.fail(Does.DROP, SECOND, TimeoutError())
         assert await node.leases.take_in_use(node.devices.known[SECOND].device, budget_s=LONG_S) is not None
         node.disks.first.clear()
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.store.ours()
         if restarts:
             node.build()  # the next daemon
             node.devices.classifier.note_use(SECOND, Usage(claimed=True))
-            await node.leases.adopt()
+            await node.leases.take_up()
         await _kept_until_it_is_over(node)
 
     run(scenario())
@@ -183,7 +183,7 @@ def test_who_writes_uncounted_beside_one_who_is_counted_keeps_the_lease_over_a_r
         node.count(SECOND, uses=1)
         node.build()
         node.count(SECOND, uses=0)  # perhaps before its lease is taken up again
-        await node.leases.adopt()
+        await node.leases.take_up()
         await _kept_until_it_is_over(node)
 
     run(scenario())
@@ -196,11 +196,11 @@ def test_one_look_at_the_machine_serves_all_leases_that_go_at_once(node: Node) -
             await node.hold(device)
             node.count(device.dev, uses=1)
         node.build()
-        await node.leases.adopt()
+        await node.leases.take_up()
         for device in held:
             node.count(device.dev, uses=0)
         before = node.scans
-        await asyncio.gather(*(node.leases._releases._give_back(r) for device in held for r in device.resources))
+        await asyncio.gather(*(node.leases.releases._give_back(r) for device in held for r in device.resources))
         assert node.store.ours() == {} and node.scans == before + 1
 
     run(scenario())
@@ -213,7 +213,7 @@ def test_who_waits_while_old_leases_are_taken_up_uses_nothing_yet(node: Node, us
     async def scenario() -> None:
         node.store.hold(B, replace(ME, session="session-0"))
         node.count(SECOND, uses=uses, unpermitted=1)
-        await node.leases.adopt()
+        await node.leases.take_up()
         assert node.leases._held[B].stale is stale
 
     run(scenario())
@@ -230,7 +230,7 @@ def test_a_grant_whose_ask_was_cancelled_is_not_given_back_while_something_claim
         assert node.store.ours()
         node.disks.fail(Does.CLAIM, SECOND, errno.EBUSY)
         node.pass_s(60)
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.store.ours()
 
     run(scenario())
@@ -252,7 +252,7 @@ def test_what_is_granted_while_old_leases_are_taken_up_is_not_called_fresh(
         monkeypatch.setattr(node.store, "adopt", adopt)
         monkeypatch.setattr(node.leases._ledger.reservations, "take", lambda *_, **__: asyncio.sleep(60))
         node.count(SECOND, inflight=1)
-        await node.leases.adopt()
+        await node.leases.take_up()
         assert node.store.ours() and node.leases._held[B].stale
         asked[0].cancel()
 

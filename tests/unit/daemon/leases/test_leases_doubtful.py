@@ -22,7 +22,7 @@ def test_a_release_without_an_answer_stays_closing(node: Node) -> None:
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         node.store.loses["release"] = 1
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.store.ours() == {} and node.state(SECOND) is GuardState.CLOSING
         node.store.hold(B)  # another node's by now
         assert (await node.refused(node.there[SECOND])).standing is Standing.ELSEWHERE
@@ -36,8 +36,8 @@ def test_a_release_without_an_answer_is_tried_again(node: Node) -> None:
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         node.store.loses["release"] = 1
-        await node.leases.release_unused()
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.held() == {} and node.state(SECOND) is GuardState.FREE
 
     run(scenario())
@@ -58,11 +58,11 @@ def test_what_could_not_be_reserved_again_is_asked_about_again(node: Node, monke
         monkeypatch.setattr(node.leases._ledger.reservations, "give_up", give_up)
         node.store.records[B, ME.node] = replace(node.store.hold(B, ME), guarantee=Guarantee.RESERVATION)
         token = (await node.hold(node.there[SECOND])).token
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.store.ours() == {B: token} and node.state(SECOND) is GuardState.CLOSING
         for _ in range(2):
             assert await node.refused(node.there[SECOND]) is denied
-            await node.leases.refresh()
+            await node.leases.comparison.refresh()
             assert node.state(SECOND) is not GuardState.LIVE
         assert (await node.take(node.there[SECOND])).token == token and node.state(SECOND) is GuardState.LIVE
 
@@ -93,7 +93,7 @@ def test_a_release_that_is_cut_short_stays_closing(node: Node) -> None:
                 await asyncio.sleep(60)
 
         node.store.during = hang
-        releasing = asyncio.create_task(node.leases.release_unused())
+        releasing = asyncio.create_task(node.leases.releases.release_unused())
         await arrived.wait()
         releasing.cancel()
         await asyncio.gather(releasing, return_exceptions=True)
@@ -112,10 +112,10 @@ def test_doubt_does_not_lead_back_to_live_once_the_store_was_told(node: Node, an
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         node.store.loses["release"] = 1
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         node.store.hold(B)
         node.disks.fail(Does.CLAIM, SECOND, answer)
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.state(SECOND) is not GuardState.LIVE
         assert (await node.refused(node.there[SECOND])).standing is Standing.ELSEWHERE
 
@@ -127,7 +127,7 @@ def test_a_lease_that_the_store_does_not_know_is_closing(node: Node) -> None:
         await node.hold(node.there[SECOND])
         node.count(SECOND, uses=1)
         node.store.records.clear()
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         assert node.state(SECOND) is GuardState.CLOSING
         granted = await node.take(node.there[SECOND])
         assert node.store.ours() == {B: granted.token} and node.state(SECOND) is GuardState.LIVE
@@ -139,10 +139,10 @@ def test_a_lease_that_the_store_does_not_know_does_not_come_alive(node: Node) ->
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         node.store.records.clear()
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         node.store.hold(B)
         node.disks.fail(Does.CLAIM, SECOND, errno.EBUSY)
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.state(SECOND) is not GuardState.LIVE
 
     run(scenario())
@@ -153,9 +153,9 @@ def test_a_late_grant_is_picked_up_and_given_back(node: Node) -> None:
         node.store.loses["acquire"] = 1
         assert (await node.refused(node.there[SECOND])).standing is Standing.UNKNOWN
         assert node.held() == {} and node.store.ours()
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         assert set(node.held()) == {B}
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.store.ours() == {} and node.held() == {}
 
     run(scenario())
@@ -165,7 +165,7 @@ def test_the_token_of_the_store_is_the_right_one(node: Node) -> None:
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         lease = node.store.hold(B, ME)  # written anew by a grant whose answer was lost
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         assert node.held() == {B: (lease.token, "live")} and node.entry(SECOND).token == lease.token
 
     run(scenario())
@@ -181,7 +181,7 @@ def test_what_changes_while_the_store_is_read_is_no_loss(node: Node) -> None:
                 await node.take(node.there[SECOND])
 
         node.store.during = grant_meanwhile
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         assert node.state(SECOND) is GuardState.LIVE
 
     run(scenario())
@@ -190,7 +190,7 @@ def test_what_changes_while_the_store_is_read_is_no_loss(node: Node) -> None:
 def test_what_others_hold_is_in_the_table(node: Node) -> None:
     async def scenario() -> None:
         node.store.hold(A1)
-        everything = await node.leases.refresh()
+        everything = await node.leases.comparison.refresh()
         assert [held.lease.resource for held in everything] == [A1]
         assert [node.state(dev) for dev in (DISK, PART, PART2)] == [
             GuardState.ELSEWHERE,
@@ -198,7 +198,7 @@ def test_what_others_hold_is_in_the_table(node: Node) -> None:
             GuardState.FREE,
         ]
         node.store.records.clear()
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         assert node.state(PART) is GuardState.FREE
 
     run(scenario())
@@ -209,7 +209,7 @@ def test_a_read_that_fails_changes_nothing(node: Node) -> None:
         await node.hold(node.there[SECOND])
         node.store.out_of_reach = True
         with pytest.raises(StoreUnavailable):
-            await node.leases.refresh()
+            await node.leases.comparison.refresh()
         assert node.state(SECOND) is GuardState.LIVE
 
     run(scenario())
@@ -220,12 +220,12 @@ def test_a_store_that_gives_a_lower_token_than_before_is_not_believed(node: Node
 
     async def scenario() -> None:
         first = await node.hold(node.there[SECOND])
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         node.store.token = 50
         denied = await node.refused(node.there[SECOND])
         assert denied.standing is Standing.UNKNOWN and "a higher one" in denied.reason and first.token > 51
         assert node.store.ours() and node.state(SECOND) is not GuardState.LIVE
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.store.ours() == {} and node.state(SECOND) is GuardState.FREE
 
     run(scenario())

@@ -36,7 +36,7 @@ async def unused(node: Node, count: int) -> list[Device]:
 @asynccontextmanager
 async def giving_back(node: Node) -> AsyncIterator[None]:
     pass_s(0)
-    loop = asyncio.create_task(node.leases.run())
+    loop = asyncio.create_task(node.leases.releases.run())
     try:
         yield
     finally:
@@ -98,7 +98,7 @@ def test_dead_luns_do_not_keep_the_places(node: Node, monkeypatch) -> None:
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(16))  # the daemon's has no limit
         *dead, sound = await unused(node, 2 * AT_ONCE + 1)
         answers = [node.disks.hang(Does.CLAIM, device.dev) for device in dead]
-        releasing = asyncio.create_task(node.leases.release_unused())
+        releasing = asyncio.create_task(node.leases.releases.release_unused())
         try:
             await until(lambda: node.probed)
             await seconds(15, 0.1)
@@ -117,10 +117,10 @@ def test_a_lease_that_another_node_waits_for_goes_before_the_others(node: Node) 
     async def scenario() -> None:
         *_, last = await unused(node, 3 * AT_ONCE)
         store = SlowStore(node)
-        releasing = asyncio.create_task(node.leases.release_unused())
+        releasing = asyncio.create_task(node.leases.releases.release_unused())
         await until(lambda: store.begun == AT_ONCE)
         node.store.hold(ResourceId(WISHES, ("x",)), mode=Mode.CW, facts={"awaited": str(last.resources[0])})
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         store.answer(1)
         await until(lambda: store.begun > AT_ONCE)
         assert last.dev in dict(node.probed)
@@ -135,7 +135,7 @@ def test_a_lease_that_gets_a_hand_over_while_it_waits_goes_before_the_others(nod
     async def scenario() -> None:
         *_, last = await unused(node, 3 * AT_ONCE)
         store = SlowStore(node)
-        releasing = asyncio.create_task(node.leases.release_unused())
+        releasing = asyncio.create_task(node.leases.releases.release_unused())
         await until(lambda: store.begun == AT_ONCE)
         node.leases._held.tighten(Claim(last.resources[0], handover=Handover("node-2", "boot-2", "qemu:1")))
         store.answer(1)
@@ -150,7 +150,7 @@ def test_a_lease_that_gets_a_hand_over_while_it_waits_goes_before_the_others(nod
 def test_a_caller_that_waits_on_tells_the_holder_until_it_has_gone(node: Node) -> None:
     async def scenario() -> None:
         pass_s(0)
-        wishes, blocking = Wishes(node.leases._client), [HeldLease(node.store.hold(B), Liveness.LIVE)]
+        wishes, blocking = Wishes(node.client), [HeldLease(node.store.hold(B), Liveness.LIVE)]
         wishes.wait_for(blocking)
         await seconds(8, 0.5)
         assert not node.store.calls, "a short wait writes nothing"
@@ -173,7 +173,7 @@ def test_one_release_runs_at_a_time_while_a_caller_asks(node: Node) -> None:
         answers = node.disks.hang(Does.DROP, SECOND)
         asking = asyncio.create_task(node.take(node.there[SECOND]))
         await until(lambda: node.disks.times(Does.DROP, SECOND))
-        releasing = asyncio.create_task(node.leases.release_unused())
+        releasing = asyncio.create_task(node.leases.releases.release_unused())
         await until(lambda: store.begun)
         closing = [hold for _, hold in node.held().values() if hold != node.held()[B][1]]
         answers.set()
@@ -191,7 +191,7 @@ def test_the_pauses_after_failures_grow_and_the_lease_goes_in_the_end(node: Node
         async with giving_back(node):
             for _ in range(30):
                 await seconds(1)
-                await until(lambda: not node.leases._releases._giving)
+                await until(lambda: not node.leases.releases._giving)
             assert 4 <= node.store.calls.count("release") <= 9
             node.store.out_of_reach = False
             await seconds(10)
@@ -263,7 +263,7 @@ def test_after_a_restart_a_look_frees_the_leases_however_late_it_ends(node: Node
         for dev in (PART, SECOND):
             await node.hold(node.there[dev])
         node.build()
-        await node.leases.adopt()
+        await node.leases.take_up()
         monkeypatch.setattr(node.disks, "uses", uses)
         monkeypatch.setattr("enforcer.storage.usage.process_scans._STUCK_S", 10 * HANG_S)
         async with giving_back(node):

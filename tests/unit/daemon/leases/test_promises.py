@@ -190,7 +190,7 @@ def test_a_lease_tells_what_is_closing(node: Node) -> None:
 
         node.leases._ledger.tell = tell
         await node.hold(node.there[SECOND])
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
 
     run(scenario())
     assert told[0] == ({B}, set()) and ({B}, {B}) in told and told[-1] == (set(), set())

@@ -34,33 +34,33 @@ def test_the_round_that_finds_it_publishes_all_else(full: Node) -> None:
     before = full.state(PART2)
     full.store.hold(A2)
     for _ in range(2):
-        run(full.leases.refresh())
+        run(full.leases.comparison.refresh())
     assert B in full.held() and full.state(SECOND) is GuardState.FREE and not full.entry(SECOND).token
     assert full.state(PART2) is not before
 
 
 def test_another_lease_is_released_beside_it_and_then_itself(full: Node) -> None:
-    run(full.leases.refresh())
-    run(full.leases._releases.try_release(A1))
+    run(full.leases.comparison.refresh())
+    run(full.leases.releases.try_release(A1))
     assert full.store.ours().keys() == {B} and full.state(PART) is GuardState.FREE
-    run(full.leases.release_unused())
+    run(full.leases.releases.release_unused())
     assert full.store.ours() == {}
 
 
 def test_another_lease_is_granted_beside_it(full: Node) -> None:
-    run(full.leases.refresh())
+    run(full.leases.comparison.refresh())
     run(full.take(full.there[PART2]))
     assert full.state(PART2) is GuardState.LIVE and not full.entry(SECOND).token
 
 
 def test_a_new_daemon_adopts_the_other_leases(full: Node) -> None:
     full.build()
-    run(full.leases.adopt())
+    run(full.leases.take_up())
     assert full.held().keys() == {A1, B} and not full.entry(SECOND).token
 
 
 def test_a_caller_does_not_get_it(full: Node) -> None:
-    run(full.leases.refresh())
+    run(full.leases.comparison.refresh())
     assert "the promise of its lease cannot be written" in run(full.refused(full.there[SECOND])).reason
     assert full.state(SECOND) is GuardState.FREE
 
@@ -73,8 +73,8 @@ def test_a_use_keeps_its_adopted_lease_and_the_keeper_sees_it(full: Node, is_cou
     full.build()
     if not is_counted:
         full.devices.classifier.note_use(SECOND, Usage(mounted_at=["/srv"]))
-    run(full.leases.adopt())
+    run(full.leases.take_up())
     for _ in range(2):
         assert used(full.tables, cut=lambda: frozenset(full.there) - {SECOND})
-        run(full.leases.release_unused())
+        run(full.leases.releases.release_unused())
         assert B in full.store.ours() and full.state(SECOND) is GuardState.FREE

@@ -48,7 +48,7 @@ def _lose_store(node: Node) -> None:
 def _adopt(node: Node, **terms: object) -> None:
     node.count(SECOND, uses=1)
     node.store.hold(B, ME, **terms)
-    run(node.leases.adopt())
+    run(node.leases.take_up())
     assert node.state(SECOND) is GuardState.LIVE
 
 
@@ -123,7 +123,7 @@ def test_the_waiver_ends_when_the_node_learns_that_the_lease_is_lost(
     writers.add(SECOND)
     node.session_until_ns = 0
     node.store.present.pop(ME.node)
-    run(node.leases.refresh())
+    run(node.leases.comparison.refresh())
     assert node.disks.is_live(SECOND), "a stranded lease is still ours"
     if news == "gone":
         node.store.records.clear()
@@ -131,7 +131,7 @@ def test_the_waiver_ends_when_the_node_learns_that_the_lease_is_lost(
         node.store._held = lambda _=None: [HeldLease(each, Liveness.FENCED) for each in node.store.records.values()]
     else:
         node.leases.waivers.end(B.lun)
-    run(node.leases.refresh())
+    run(node.leases.comparison.refresh())
     _lose_store(node)
     assert not node.disks.is_live(SECOND)
     assert not _permitted(court)

@@ -52,7 +52,7 @@ def test_an_old_map_stays_closed_under_a_lease_that_was_here_before(vg, late):
         if late:
             vg.node.store.loses["acquire"] = 1
             assert refuses(await vg.open(X))
-            await vg.node.leases.refresh()
+            await vg.node.leases.comparison.refresh()
             assert vg.node.state(X) is not GuardState.LIVE
         for _ in range(2):
             assert "older than its group" in (await vg.open(X)).reason
@@ -93,7 +93,7 @@ def test_sectors_that_were_granted_too_late_for_their_table_are_given_back(vg, m
         await asyncio.sleep(0.05)
         vg.written["x"], vg.node.store.loses["acquire"] = (100, 20), 1
         assert refuses(await vg.load(X, 100, 20)) and vg.leased("x") == ((100, 20),)
-        await vg.node.leases.refresh()
+        await vg.node.leases.comparison.refresh()
         await until(lambda: vg.leased("x") == ((100, 10),))
         running.cancel()
 
@@ -183,17 +183,17 @@ def test_a_disk_whose_maps_are_gone_does_not_cover_the_next_use_of_a_volume(vg):
         node = vg.node
         node.store.hold(B, ME)
         node.count(SECOND, uses=1)
-        await node.leases.adopt()
+        await node.leases.take_up()
         assert node.leases.covered(node.there[X])
         node.count(SECOND, uses=0)
         node.close(SECOND, os.getpid())  # so its lease stays for a while
-        giving_back = asyncio.create_task(node.leases.run())
+        giving_back = asyncio.create_task(node.leases.releases.run())
         await turn(20)
         await vg.use(X)
         giving_back.cancel()
         assert node.store.ours().keys() == {B, resource("x")}
         node.pass_s(60)
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.store.ours().keys() == {resource("x")}
 
     run(scenario())
@@ -206,7 +206,7 @@ def test_an_adoption_gives_no_sectors_back_to_a_lease_whose_shrinking_may_still_
         node.store.out_of_reach = True
         assert await node.leases.restate([resource("x")], lambda _: Claim(resource("x"), extents=((100, 5),)))
         node.store.out_of_reach = False
-        await node.leases.adopt()
+        await node.leases.take_up()
         assert not node.leases.covered(volume(X, 100, 10))
 
     run(scenario())

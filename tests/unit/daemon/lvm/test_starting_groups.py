@@ -44,7 +44,7 @@ class Start(Shared):
     async def change(self):
         """A command opens the disk, and ends."""
         verdict = await self.open(SECOND)
-        self.node.leases.permit_over(entry().number)
+        self.node.leases.taking.permit_over(entry().number)
         await self.settle()
         return verdict
 
@@ -54,7 +54,7 @@ class Start(Shared):
 
     async def settle(self):
         await turn()
-        await self.node.leases.release_unused()
+        await self.node.leases.releases.release_unused()
 
     def covers_the_volume(self):
         return self.node.leases.covered(self.node.there[X])
@@ -98,7 +98,7 @@ def test_the_next_daemon_knows_that_the_lease_covers_the_volumes(start):
         start.node.count(X, uses=1)
         assert start.covers_the_volume()
         start.node.build()
-        await start.node.leases.adopt()
+        await start.node.leases.take_up()
         assert start.covers_the_volume()
 
     run(scenario())
@@ -112,7 +112,7 @@ def test_a_map_from_before_the_start_is_still_compared_with_the_group_also_by_th
         assert not start.covers_the_volume()
         start.node.count(SECOND, uses=1)
         start.node.build()
-        await start.node.leases.adopt()
+        await start.node.leases.take_up()
         await start.settle()
         assert not start.covers_the_volume()
         start.caller, start.court.view.opinions = NOBODY, [Opinion(Stance.NO_OBJECTION, "")]

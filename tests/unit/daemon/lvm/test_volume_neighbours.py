@@ -26,10 +26,10 @@ def test_cached_blocks_go_when_another_node_releases_one_volume_of_a_joint_grant
         volumes(node)
         first = node.store.hold(resource("x"), extents=((2048, 100),))
         node.store.records[resource("y"), OTHER.node] = replace(first, resource=resource("y"), extents=((4096, 100),))
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         assert not node.dropped
         del node.store.records[resource("x"), OTHER.node]
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
         assert SECOND in dict(node.dropped)
 
@@ -50,7 +50,7 @@ def test_a_lost_release_makes_way_for_the_grant_of_a_neighbour(node: Node) -> No
         await node.hold(x)
         node.store.during = one_at_a_time
         pass_s(0)
-        giving_back = asyncio.create_task(node.leases.run())
+        giving_back = asyncio.create_task(node.leases.releases.run())
         await until(turn.locked)
         asking = asyncio.create_task(node.take(y))
         await until(lambda: node.store.calls.count("acquire") == 2)

@@ -89,7 +89,7 @@ async def test_an_array_keeps_its_lease_while_it_runs_and_gives_it_back_last(s):
     s.label(BOOKS, DISK, SECOND)
     await s.asks(DISK)
     await s.watch.look()
-    await s.node.leases.release_unused()
+    await s.node.leases.releases.release_unused()
     assert set(s.store.ours()) == {A, BOOKS.resource}, "mdadm is still at work"
     await s.asks(SECOND)
     s.runs(DISK)
@@ -194,8 +194,8 @@ async def test_an_imported_pool_keeps_its_closed_disks_also_over_a_restart(s):
     assert await s.settles() == {A, B, TANK.resource}
     s.node.build()
     s.start()
-    await s.node.leases.adopt()
-    await s.node.leases.release_unused()
+    await s.node.leases.take_up()
+    await s.node.leases.releases.release_unused()
     assert await s.settles() == {A, B, TANK.resource}
     s.imported = {b"tank": replace(MIRROR, disks=(b"/dev/a",))}
     s.node.pass_s(6)
@@ -241,7 +241,7 @@ async def test_an_array_whose_labels_cannot_be_read_keeps_its_lease_over_a_resta
     s.in_md[SECOND] = BOOKS
     s.node.build()
     s.start()
-    await s.node.leases.adopt()
+    await s.node.leases.take_up()
     s.node.disks.fail(Does.READ, SECOND)
     s.node.pass_s(60)
     assert await s.settles() == {B, BOOKS.resource}

@@ -37,7 +37,7 @@ def s(court, monkeypatch):
 async def restart(s):
     s.node.build()
     s.start()
-    await s.node.leases.adopt()
+    await s.node.leases.take_up()
 
 
 @pytest.mark.parametrize("trouble", ["none", "restart", "unreadable"])
@@ -242,7 +242,7 @@ def kernel_has_btrfs(s, *devices, missing=0):
 
 async def mounts(s):
     verdict = (await s.court.judging(mount(SECOND, fstype=b"btrfs")))[1]
-    s.node.leases.permit_over(5)
+    s.node.leases.taking.permit_over(5)
     return verdict
 
 

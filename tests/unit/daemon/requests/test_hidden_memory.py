@@ -120,7 +120,7 @@ def test_a_hidden_change_of_a_partition_takes_the_lease_of_a_free_disk(hardened:
 def test_beside_another_node_it_is_left_to_the_kernel_unless_a_lease_here_could_cover_it(hardened: Court) -> None:
     node = hardened.node
     node.store.hold(A2)
-    run(node.leases.refresh())
+    run(node.leases.comparison.refresh())
     assert hardened.judge(BLKPG)[1].left_to_kernel
     run(node.take(node.there[PART]))
     verdict = hardened.judge(BLKPG)[1]

@@ -102,13 +102,13 @@ def test_the_whole_lease_stays_while_a_part_in_use_lies_elsewhere(
         node.count(PART, uses=1)
         await node.take(node.there[DISK], 2)
         lies(*place)
-        node.leases.permit_over(1)
-        node.leases.permit_over(2)
-        await node.leases.release_unused()
+        node.leases.taking.permit_over(1)
+        node.leases.taking.permit_over(2)
+        await node.leases.releases.release_unused()
         assert set(node.store.ours()) == ({A, A1} if stays else {A1})
         lies(*TABLE_HAS)  # partx --update
         node.pass_s(6)
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert set(node.store.ours()) == {A1}
 
     run(scenario())

@@ -39,7 +39,7 @@ def test_the_process_with_a_copy_is_named_also_by_the_next_daemon(host):
     assert reasons(host) == [COPY] and host.leases.kept.here()[0][1].cause is Cause.MOUNT
     host.start()
     assert reasons(host) == []
-    run(host.leases.adopt())
+    run(host.leases.take_up())
     assert reasons(host) == [COPY]
 
 

@@ -51,7 +51,9 @@ def leftovers(node, name=""):
 def verb(node):
     leases = SimpleNamespace(
         held=lambda: [(lease, None) for lease in node.leases.values()],
-        leave_unused=lambda lun: node.reservations.end_earlier(lun, nullcontext(), node.leases),
+        releases=SimpleNamespace(
+            try_release=lambda r: node.reservations.end_earlier(r.lun, nullcontext(), node.leases)
+        ),
     )
     return LeftVerb(node.reservations, leases, node.luns.keys)
 

@@ -39,7 +39,7 @@ def read(court: Court, fstype: bytes = b"ext4") -> Verdict:
     _, verdict = court.judge(mount(flags=AskFlag.READ_ONLY, fstype=fstype))
     if verdict.effect is Effect.PERMIT:
         court.node.count(SECOND, uses=1)
-        court.node.leases.permit_over(5)
+        court.node.leases.taking.permit_over(5)
     return verdict
 
 
@@ -105,7 +105,7 @@ def test_a_device_that_is_made_writable_while_the_mount_waits_is_refused(court: 
 def test_a_rule_lets_a_reader_in_beside_a_writer_and_it_never_becomes_one(court: Court, node: Node) -> None:
     court.rules(BESIDE)
     node.store.hold(B)
-    run(node.leases.refresh())
+    run(node.leases.comparison.refresh())
     assert GuardFlag.BESIDE in GuardFlag(node.entry(SECOND).flags)
     assert read(court).reader
     node.store.records.clear()
@@ -129,7 +129,7 @@ def test_a_reader_that_has_lost_its_lease_never_becomes_a_writer(court: Court, n
     read(court)
     node.store.records.clear()  # a writer has come and gone
     if heard:
-        run(node.leases.refresh())
+        run(node.leases.comparison.refresh())
         assert read(court).reader  # a second mount takes a new lease, and joins the old superblock
     for _ in range(2):
         assert "another node's writes" in make_writable(court).reason

@@ -16,7 +16,7 @@ from enforcer.cluster.view import NoCluster
 from enforcer.daemon.control.server import Control
 from enforcer.daemon.fencing.fences import Fences
 from enforcer.daemon.judging.pending import PendingRequests
-from enforcer.daemon.leases.leases import Leases
+from enforcer.daemon.leases.release.releases import Releases
 from enforcer.daemon.reporting.recorder import Recorder
 from enforcer.stores.sqlite import SqliteStore
 from enforcer.util.errors import EnforcerError
@@ -25,7 +25,7 @@ from tools.rig.gate import FakeGate
 ENDS = {
     "control socket": (Control, "close"),
     "work for callers": (PendingRequests, "close"),
-    "leases": (Leases, "release_unused"),
+    "leases": (Releases, "release_unused"),
     "fence agents": (Fences, "close"),
     "audit log": (Recorder, "close"),
     "cluster manager": (NoCluster, "close"),

@@ -18,6 +18,7 @@ from enforcer.model.disks.disk_facts import UnleasedUse
 from enforcer.model.lease import Granted, NodeRecord
 from enforcer.util.clock import boot_ns
 from tools.rig.group import map_of
+from tools.rig.leases import ignore_async
 
 ALL = tuple(range(12))
 
@@ -34,7 +35,7 @@ def used_elsewhere(group, *some):
     peers = PeerUses(store, ME, node.devices)
     peers.learn(store.seen, boot_ns())
     cluster = RememberedCluster(store, ME, lambda: None)
-    node.leases._taking._checks = GrantChecks(peers, cluster, node.leases.uses, StoreState(adopted=True), None)
+    node.leases.taking._checks = GrantChecks(peers, cluster, node.leases.uses, StoreState(adopted=True), ignore_async)
 
 
 @story

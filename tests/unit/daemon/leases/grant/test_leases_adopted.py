@@ -23,12 +23,12 @@ def test_the_next_daemon_goes_on(node: Node) -> None:
         mine = node.store.hold(B, replace(ME, session="session-0"))
         node.count(SECOND, uses=1)  # mounted all the time
         node.count(SECOND, uses=1)
-        told = await node.leases.adopt()
+        told = [sentence for sentence, _ in await node.leases.take_up()]
         assert len(told) == 2 and str(A2) in told[0] and f"token {mine.token}" in told[1]
         assert old not in node.store.records.values()
         assert node.held() == {B: (mine.token, "live")} and node.entry(SECOND).token == mine.token
         assert node.state(SECOND) is GuardState.LIVE and node.state(PART2) is GuardState.FREE
-        assert await node.leases.adopt() == [] and node.held()[B][0] == mine.token
+        assert await node.leases.take_up() == [] and node.held()[B][0] == mine.token
 
     run(scenario())
 
@@ -40,7 +40,7 @@ def test_an_unused_lease_of_a_dead_daemon_admits_nobody_before_the_cached_blocks
     async def scenario() -> None:
         node.store.hold(B, replace(ME, session="session-0"))
         node.count(SECOND, uses=int(is_used))
-        await node.leases.adopt()
+        await node.leases.take_up()
         assert (node.state(SECOND) is GuardState.LIVE) == is_used
         await node.take(node.there[SECOND])
         assert [dev for dev, _ in node.dropped] == ([] if is_used else [SECOND])
@@ -57,7 +57,7 @@ def test_what_was_given_back_since_the_store_told_of_it_is_not_taken_up(node: No
         if call == "adopt done":
             node.store.during = None
             await node.hold(node.there[SECOND])
-            await node.leases.release_unused()
+            await node.leases.releases.release_unused()
             assert B not in node.store.ours()
             if taken_again:
                 await node.take(node.there[SECOND])
@@ -66,7 +66,7 @@ def test_what_was_given_back_since_the_store_told_of_it_is_not_taken_up(node: No
 
     async def scenario() -> None:
         node.store.during = asked_for
-        assert await node.leases.adopt() == []
+        assert await node.leases.take_up() == []
         assert node.held().keys() == node.store.ours().keys()
         assert node.state(SECOND) is (GuardState.LIVE if taken_again else GuardState.FREE)
 
@@ -83,8 +83,8 @@ def test_what_an_earlier_boot_reserved_is_ended_when_its_lun_appears(node: Node)
         node.leases._ledger.reservations = node.reservations("wwn-*")
         later = node.there.pop(SECOND)
         node.devices.scanner.reclassify()
-        await node.leases.adopt()
-        running = asyncio.create_task(node.leases.run())
+        await node.leases.take_up()
+        running = asyncio.create_task(node.leases.releases.run())
         await asyncio.sleep(0.1)
         assert storage.keys
         node.add(later)
@@ -102,5 +102,5 @@ def test_what_an_earlier_boot_reserved_is_ended_when_its_lun_appears(node: Node)
 def test_adoption_without_a_store_is_told(node: Node) -> None:
     node.store.out_of_reach = True
     with pytest.raises(StoreUnavailable):
-        run(node.leases.adopt())
+        run(node.leases.take_up())
     assert node.held() == {}

@@ -37,7 +37,7 @@ async def mounted(node: Node) -> Granted:
     granted = await ask(node, SHARED)
     assert isinstance(granted, Granted), granted
     node.count(SECOND, uses=1)
-    node.leases.permit_over(1)
+    node.leases.taking.permit_over(1)
     return granted
 
 
@@ -53,11 +53,11 @@ def test_two_nodes_have_it_shared_and_the_table_says_so(node: Node) -> None:
     node.store.hold(B, mode=Mode.CW)
 
     async def all_of_it() -> None:
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         assert node.state(SECOND) is GuardState.ELSEWHERE
         await mounted(node)
         assert node.state(SECOND) is GuardState.LIVE and GuardFlag.CLUSTER in flags(node)
-        await node.leases.refresh()  # that the other node has it too takes nothing away
+        await node.leases.comparison.refresh()  # that the other node has it too takes nothing away
         assert node.state(SECOND) is GuardState.LIVE and GuardFlag.CLUSTER in flags(node)
 
     run(all_of_it())
@@ -123,7 +123,7 @@ async def used_alone_it_is_fresh(node: Node) -> None:
     """After what came late: the table says shared still, and the next exclusive use drops what is cached."""
     assert modes(node) == {Mode.CW} and GuardFlag.CLUSTER in flags(node)
     node.count(SECOND, uses=0)
-    node.leases.permit_over(3)
+    node.leases.taking.permit_over(3)
     node.dropped.clear()
     assert isinstance(await ask(node, EXCLUSIVE, 4), Granted)
     assert modes(node) == {Mode.EX} and GuardFlag.CLUSTER not in flags(node)
@@ -150,7 +150,7 @@ def test_an_exclusive_grant_that_nobody_waited_for_leaves_no_old_blocks(node: No
     async def all_of_it() -> None:
         await mounted(node)
         node.store.hold(B, ME, Mode.EX)
-        await node.leases.refresh()
+        await node.leases.comparison.refresh()
         await used_alone_it_is_fresh(node)
 
     run(all_of_it())

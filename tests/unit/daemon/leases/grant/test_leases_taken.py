@@ -85,7 +85,7 @@ def test_tokens_follow_the_grant(node: Node) -> None:
         second = await node.hold(BOTH)  # the kept one is written anew under the token of the set
         assert second.token > first.token and node.held()[B] == (second.token, "live")
         assert node.entry(SECOND).token == second.token
-        await node.leases.release_unused()
+        await node.leases.releases.release_unused()
         assert node.store.ours() == {} and node.held() == {}
 
     run(scenario())
@@ -107,7 +107,7 @@ def test_without_a_live_session_nothing_is_permitted(node: Node, ago_s: int) -> 
         denied = await node.refused(node.there[SECOND])
         assert denied.standing is Standing.UNKNOWN and "keeper" in denied.reason
         assert node.state(SECOND) is GuardState.FREE
-        await node.leases.release_unused()  # it was granted, and nobody uses it
+        await node.leases.releases.release_unused()  # it was granted, and nobody uses it
         assert node.store.ours() == {} and node.held() == {}
 
     run(scenario())

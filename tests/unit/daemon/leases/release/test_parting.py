@@ -22,7 +22,7 @@ async def looked() -> None: ...
 
 async def held(node: Node, uses: int) -> None:
     node.store.hold(B, ME)
-    await node.leases.adopt()
+    await node.leases.take_up()
     node.count(SECOND, uses=uses)
 
 
