@@ -23,7 +23,7 @@ from enforcer.storage.identity.map_memory import MapMemory
 from enforcer.storage.identity.resolve import Identities
 from enforcer.storage.identity.system import SystemDevices
 from tools.rig.disks import LabDisks
-from tools.rig.leases import lab_leases
+from tools.rig.leases import ignore, lab_leases, no_bystanders
 from tools.rig.machine import Machine
 from tools.rig.tables import DictTables
 
@@ -54,12 +54,20 @@ class Host(Machine):
             system=lambda **_: SystemDevices({}),
             deadline=False,
             run_dir=self.run_dir,
+            alone=False,
+            outdated=None,
         )
         uses = Uses(self.tables, self.disks)
         luns = ReservedLuns((), self.run_dir, self.me.boot_id)
-        reservations = Reservations(self.devices, self.store, self.me, self.disks, luns, uses.writing)
+        reservations = Reservations(
+            self.devices, self.store, self.me, self.disks, luns, uses.writing, notice=ignore, bystanders=no_bystanders()
+        )
         self.leases = lab_leases(
-            LeaseClient(self.store, self.me, lambda: None), self.devices, uses, self.disks, reservations
+            LeaseClient(self.store, self.me, lambda: None, multi_attached=None),
+            self.devices,
+            uses,
+            self.disks,
+            reservations,
         )
         self.leftovers = LeftoverMounts(self.leases.kept, self.devices, uses, self.disks, self.run_dir / "on-host")
         self.look()

@@ -37,7 +37,7 @@ from enforcer.stores.etcd.store import EtcdStore
 from enforcer.stores.kubernetes.session import KubernetesSession
 from enforcer.stores.kubernetes.store import KubernetesStore
 from tools.rig.disks import Disks
-from tools.rig.leases import lab_leases
+from tools.rig.leases import ignore, lab_leases, no_bystanders
 from tools.rig.tables import DictTables
 from tools.scaling.traffic import CountingClient
 
@@ -112,14 +112,21 @@ def daemon_of(member: Node, site: Site, mode: RuleMode = RuleMode.ENFORCE, *, ha
         policy=policy,
         system=lambda **_: SystemDevices({}),
         deadline=True,
+        run_dir=None,
+        alone=False,
+        outdated=None,
     )
     devices.scanner.rescan()
     uses, state = Uses(tables, disks), StoreState()
     reserved = ReservedLuns((), site.root, member.holder.boot_id)
-    reservations = Reservations(devices, member.store, member.holder, disks, reserved, uses.of)
-    leases = lab_leases(LeaseClient(member.store, member.holder, lambda: None), devices, uses, disks, reservations)
+    reservations = Reservations(
+        devices, member.store, member.holder, disks, reserved, uses.of, notice=ignore, bystanders=no_bystanders()
+    )
+    leases = lab_leases(
+        LeaseClient(member.store, member.holder, lambda: None, multi_attached=None), devices, uses, disks, reservations
+    )
     uncounted = UncountedUses(devices, uses, disks)
-    conflicts = Conflicts(member.store.board(), devices.entries, member.holder, lambda *_: None)
+    conflicts = Conflicts(member.store.board(), devices.entries, member.holder, lambda *_: None, in_handovers=dict)
     covered = CoveredUses(devices, leases, Consent(NoCluster(), leases), conflicts, lambda *_: None)
     coverage = Coverage(devices, policy, knows_all=isinstance(member.store, EtcdStore))
     report = Report(member.holder, policy, coverage, lambda: {"enforcing": True, "mode": "enforce"}, tuple, "")

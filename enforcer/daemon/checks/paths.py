@@ -59,9 +59,9 @@ class PathChecks:
         self,
         devices: Devices,
         disks: DiskAccess,
-        notice: Callable[[str, str], None] = lambda *_: None,
+        notice: Callable[[str, str], None],
         *,
-        killed: Collection[int] = (),
+        killed: Collection[int],
     ) -> None:
         """``notice`` writes to the audit log. ``killed``: earlier daemons that may still have commands under way."""
         self._devices, self._disks = devices, disks

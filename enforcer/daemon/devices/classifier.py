@@ -56,7 +56,7 @@ class Classifier:
         policy: CurrentPolicy,
         other_nodes: OtherNodes,
         uses: DeviceUses,
-        dead: Container[DevNum] = (),
+        dead: Container[DevNum],
     ) -> None:
         """``dead``: the maps whose leases have gone with their disks."""
         self._dead = dead

@@ -39,9 +39,9 @@ class Devices:
         policy: CurrentPolicy,
         system: Callable[..., SystemDevices],
         deadline: bool,
-        run_dir: Path | None = None,
-        alone: bool = False,
-        outdated: OutdatedStacks | None = None,
+        run_dir: Path | None,
+        alone: bool,
+        outdated: OutdatedStacks | None,
     ) -> None:
         """``system(guarded=...)`` finds what the node itself lives on (``system_devices``).
 

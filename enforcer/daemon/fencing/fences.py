@@ -90,7 +90,7 @@ class Fences:
         notice: Notice,
         *,
         now_ns: Callable[[], int] = boot_ns,
-        peer_uses: PeerUses | None = None,
+        peer_uses: PeerUses,
     ) -> None:
         self._peer_uses = peer_uses
         self._agents, self._store, self._view, self._notice, self._now_ns = agents, store, view, notice, now_ns
@@ -176,7 +176,7 @@ class Fences:
         if demanded:
             await self._await_new_boot(node)
         held = [h for h in await self._leases(demanded=demanded) if h.lease.holder.node == node]
-        if self._peer_uses is not None and not demanded and not any(h.liveness in GONE for h in held):
+        if not demanded and not any(h.liveness in GONE for h in held):
             held += await self._peer_uses.as_leases(node)
         live = {h.lease.holder.boot_id for h in held if h.liveness is Liveness.LIVE}
         for boot_id in live:

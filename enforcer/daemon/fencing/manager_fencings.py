@@ -82,11 +82,11 @@ class ManagerFencings:
         view: ClusterView,
         store: LeaseStore,
         node: str,
-        notice: Callable[[str, str], None] = lambda *_: None,
+        notice: Callable[[str, str], None],
         *,
-        with_facts: Callable[[str, str, Mapping[str, object]], None] | None = None,
-        users: Callable[[], Iterable[Holder]] = tuple,
-        shared_store: bool = False,
+        with_facts: Callable[[str, str, Mapping[str, object]], None],
+        users: Callable[[], Iterable[Holder]],
+        shared_store: bool,
     ) -> None:
         """``with_facts(kind, sentence, facts)`` takes the place of ``notice`` for notes that programs read.
 
@@ -96,7 +96,7 @@ class ManagerFencings:
         self._users, self._shared_store = users, shared_store
         self._peers = set[tuple[str, str]]()  # the boots of other nodes that had a session at the last poll
         self._view, self._store, self._node, self._notice = view, store, node, notice
-        self._with_facts = with_facts or (lambda kind, sentence, _: notice(kind, sentence))
+        self._with_facts = with_facts
         self._boots: dict[tuple[str, str], _Boot] = {}
         self.names = ManagerNames()
         self._history = _History()

@@ -32,7 +32,7 @@ class Hotplug:
         partitions: PartitionTables,
         changed: Callable[[], None],
         *,
-        looked_at: Callable[[Iterable[DevNum]], None] = lambda _: None,
+        looked_at: Callable[[Iterable[DevNum]], None],
         uevents: UeventSocket | None = None,
     ) -> None:
         """``changed`` is called when devices come or change, ``looked_at`` after the look at them. Raises OSError."""

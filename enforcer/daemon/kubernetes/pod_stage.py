@@ -17,7 +17,7 @@ from dataclasses import replace
 
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.leases.grant.sharing import Want, want_in_use
-from enforcer.daemon.leases.leases import PERMIT_NS
+from enforcer.daemon.leases.grant.taking import PERMIT_NS
 from enforcer.daemon.requests.request import GO_ON, Request
 from enforcer.daemon.usage.lent_flags import LentFlags
 from enforcer.kernel.abi import AskFlag, Op

@@ -43,17 +43,16 @@ class Conflicts:
         board: Board,
         devices: LeaseEntries,
         me: Holder,
-        notice: Callable[[str, str], None],
+        notice: Callable[[str, str, Mapping[str, object]], None],
         *,
-        in_handovers: Callable[[], Mapping[ResourceId, DoubleUse]] = dict,
-        with_facts: Callable[[str, str, Mapping[str, object]], None] | None = None,
+        in_handovers: Callable[[], Mapping[ResourceId, DoubleUse]],
     ) -> None:
         """``in_handovers()``: the hand-overs in which this node has found that both nodes write.
 
-        ``with_facts(kind, sentence, facts)`` takes the place of ``notice``.
+        ``notice(kind, sentence, facts)`` writes to the audit log.
         """
         self._board, self._devices, self._me = board, devices, me
-        self._notice = with_facts or (lambda kind, sentence, _: notice(kind, sentence))
+        self._notice = notice
         self.warnings: list[str] = []  # for status: the newest of what was shouted and is not over
         self._mine: dict[ResourceId, DoubleUse] = {}
         self._before: dict[ResourceId, DoubleUse] = {}

@@ -23,7 +23,7 @@ class LeaseClient:
         deadline_ns: Callable[[], int | None],
         *,
         facts: Mapping[str, str] | None = None,
-        multi_attached: Callable[[str], bool] | None = None,
+        multi_attached: Callable[[str], bool] | None,
     ) -> None:
         """``deadline_ns()``: boot clock until which the node's session is live, None for a store without sessions.
 

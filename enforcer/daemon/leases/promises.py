@@ -76,9 +76,9 @@ class Promises:
         *,
         store: StoreState,
         root: Path = Path("/"),
-        reserved: Callable[[frozenset[ResourceId]], bool] = lambda _: False,
-        used: Callable[[ResourceId], bool] = lambda _: False,
-        members: Callable[[Collection[ResourceId]], Iterable[ResourceId]] = lambda _: (),
+        reserved: Callable[[frozenset[ResourceId]], bool],
+        used: Callable[[ResourceId], bool],
+        members: Callable[[Collection[ResourceId]], Iterable[ResourceId]],
     ) -> None:
         """``store``: until our leases are adopted, all that an earlier daemon has told stands.
 

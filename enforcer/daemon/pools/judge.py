@@ -15,7 +15,8 @@ from functools import partial
 
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.pool_members import Asker, PoolMember
-from enforcer.daemon.leases.leases import PERMIT_NS, Leases
+from enforcer.daemon.leases.grant.taking import PERMIT_NS
+from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.pools.stage import TOOLS, driver_of, label_of
 from enforcer.daemon.pools.watch import PoolWatch
 from enforcer.daemon.requests import hidden_memory

@@ -42,7 +42,7 @@ class Access:
 class Fence:
     """All methods raise EnforcerError."""
 
-    def __init__(self, reservations: Reservations, store: LeaseStore, missed: MissedKeys | None = None) -> None:
+    def __init__(self, reservations: Reservations, store: LeaseStore, missed: MissedKeys) -> None:
         self._missed = missed
         self._reservations, self._store = reservations, store
         self._one_at_a_time = asyncio.Lock()
@@ -108,7 +108,7 @@ class Fence:
         return f"the key {admitted[0]:#x} may write there" if admitted else ""
 
     def _has_missed(self, lun: str, node: str) -> bool:
-        return self._missed is not None and (lun, node) in self._missed.pairs
+        return (lun, node) in self._missed.pairs
 
     async def _objection(self, lun: str, node: str) -> str:
         """Say why an eviction would be refused at once, or "". It changes nothing."""

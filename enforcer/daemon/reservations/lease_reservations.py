@@ -69,9 +69,9 @@ class Reservations:
         luns: ReservedLuns,
         uses: Callable[[DevNum], tuple[int, int]],
         *,
-        notice: Callable[[str, str], None] = lambda *_: None,
+        notice: Callable[[str, str], None],
         multipathd: MultipathdSocket | None = None,
-        bystanders: Bystanders | None = None,
+        bystanders: Bystanders,
     ) -> None:
         self._bystanders, self._gone_luns = bystanders, GoneLuns(devices)
         self._devices, self._store, self.me = devices, store, me
@@ -142,7 +142,7 @@ class Reservations:
         return self.wanted and self._is_named(lun) and not self.trouble.get(lun) and not self._spared(lun)
 
     def _spared(self, lun: str) -> str:
-        return self._bystanders.spared.get(lun, "") if self._bystanders is not None else ""
+        return self._bystanders.spared.get(lun, "")
 
     def _is_named(self, lun: str) -> bool:
         return is_named(self._devices, self._luns, lun)
@@ -204,7 +204,7 @@ class Reservations:
                 reason = f"the storage does not reserve {ours[0].resource} for this node: {trouble}"
                 return Denied(Standing.UNKNOWN, reason, remedy=shows(lun))
         for lun in sorted({lease.resource.lun for lease in writing}):
-            if self._bystanders is not None and self._beside.get(lun):
+            if self._beside.get(lun):
                 self._bystanders.spare(lun, self._beside[lun])
         for lun in sorted({lease.resource.lun for lease in writing if lease.resource.path}):
             if (self.trouble.get(lun) or self._beside.get(lun)) and not self.writes(lun) and not self._in_use(lun):
@@ -348,7 +348,7 @@ class Reservations:
 
     async def _bystander(self, member: Membership) -> str:
         """Foresee what a join would find, so that the lease can promise a cut instead. Raises StoreUnavailable."""
-        if self._bystanders is None or not (use := await self._bystanders.on(member.lun)):
+        if not (use := await self._bystanders.on(member.lun)):
             return ""
         with contextlib.suppress(OSError):
             if not (await member.ports.report()).type and not joining.needs_reservation(await member.read(), member.me):

@@ -52,10 +52,10 @@ class Watch:
         notice: Callable[[str, str], None],
         root: Path = Path("/"),
         *,
-        evicted: Callable[[str], None] = lambda _: None,
-        stop_others: Callable[[str, list[DevNum], set[DevNum]], Awaitable[None]] | None = None,
+        evicted: Callable[[str], None],
+        stop_others: Callable[[str, list[DevNum], set[DevNum]], Awaitable[None]],
         shut_down: ShutDown | None = None,
-        hear_rosters: Callable[[Mapping[str, tuple[Member, ...]] | None], None] = lambda _: None,
+        hear_rosters: Callable[[Mapping[str, tuple[Member, ...]] | None], None],
     ) -> None:
         self._hear_rosters = hear_rosters
         self._shut_down = shut_down or partial(shut_down_mounts, root)
@@ -232,8 +232,7 @@ class Watch:
     async def _stop_uses(self, lun: str) -> None:
         used = self._reservations.used_on(lun)
         shut_down = await shut_down_in_time(self._shut_down, used)
-        if self._stop_others is not None:
-            await self._stop_others(lun, used, shut_down)
+        await self._stop_others(lun, used, shut_down)
 
 
 def _has_to_stay(entry: Member | None, told: tuple[Member, ...] | None, report: Report | None) -> bool:

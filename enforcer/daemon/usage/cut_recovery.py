@@ -55,7 +55,7 @@ class WayBack:
         *,
         busy: Callable[[DevNum], bool],
         notice: Callable[[str, str, Mapping[str, object]], None],
-        reconfigure: Callable[[], None] = lambda: None,
+        reconfigure: Callable[[], None],
     ) -> None:
         self._devices, self._disks, self._run_dir, self._busy, self._notice = devices, disks, run_dir, busy, notice
         self._reconfigure = reconfigure

@@ -27,7 +27,7 @@ class Fencing(Feature):
 
 
 @asynccontextmanager
-async def wired(base: Base, view: ClusterView, peer_uses: PeerUses | None = None) -> AsyncIterator[Fencing]:
+async def wired(base: Base, view: ClusterView, peer_uses: PeerUses) -> AsyncIterator[Fencing]:
     """End the agents that still run at the end."""
     node, store, notice = base.me.node, base.store, base.recorder.notice
     agents = Agents(base.settings.fencing, node, switch_off=keeping_output(Failures(base.run_dir)))
@@ -38,7 +38,7 @@ async def wired(base: Base, view: ClusterView, peer_uses: PeerUses | None = None
         node,
         notice,
         with_facts=notice,
-        users=peer_uses.holders if peer_uses else tuple,
+        users=peer_uses.holders,
         shared_store=base.settings.store.kind is not StoreKind.SQLITE,
     )
     try:

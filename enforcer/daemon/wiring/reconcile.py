@@ -66,9 +66,7 @@ def wire(
 ) -> Rounds:
     me, store, notice = base.me, base.store, base.recorder.notice
     devices, leases = core.devices, core.leases
-    conflicts = Conflicts(
-        make_board(store), devices.entries, me, notice, in_handovers=volumes.double_writes.found, with_facts=notice
-    )
+    conflicts = Conflicts(make_board(store), devices.entries, me, notice, in_handovers=volumes.double_writes.found)
     covered = CoveredUses(devices, leases, consent, conflicts, notice, pools, writers)
     roomy = base.settings.store.kind in (StoreKind.ETCD, StoreKind.KUBERNETES, StoreKind.SQLITE)
     own_uses = OwnUses(

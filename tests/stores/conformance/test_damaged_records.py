@@ -68,9 +68,8 @@ def test_an_unreadable_list_of_disks_ends_neither_a_lease_nor_a_use(cluster):
             return uses.against([ResourceId(name)], Mode.EX, LONG_S, granted=True)
 
         one, two = await two_nodes(c)
-        running, started = (
-            PeerUses(two.store, two.holder, SimpleNamespace(other_nodes=SimpleNamespace(alone=False))) for _ in range(2)
-        )
+        devices = SimpleNamespace(other_nodes=SimpleNamespace(alone=False))
+        running, started = (PeerUses(two.store, two.holder, devices) for _ in range(2))
         running.learn(await two.store.nodes(), boot_ns())
         await damage_list(c, one)
         for nodes in (await two.store.nodes(), await (await look_nearby(two.store)).nodes()):

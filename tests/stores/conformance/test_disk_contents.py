@@ -43,7 +43,14 @@ class Guest:
         disks.heads[VDB] = labels.ext4_head(b"template", mounts=mounts)
         policy = CurrentPolicy(Policy(generation=1))
         self.devices = devices = Devices(
-            tables, Identities(root, node=here), policy=policy, system=lambda **_: SystemDevices({}), deadline=True
+            tables,
+            Identities(root, node=here),
+            policy=policy,
+            system=lambda **_: SystemDevices({}),
+            deadline=True,
+            run_dir=None,
+            alone=False,
+            outdated=None,
         )
         devices.scanner.rescan()
         own = OwnDisks(devices, policy, Uses(tables, disks), disks)

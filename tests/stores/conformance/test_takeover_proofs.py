@@ -28,7 +28,7 @@ async def holder_of_all(c: Cluster, place: Path) -> tuple[Node, LeaseNotes]:
 
 
 async def proven(node: Node, notes: LeaseNotes, reader: Node | None = None) -> set[str]:
-    client = LeaseClient((reader or node).store, node.holder, lambda: None)
+    client = LeaseClient((reader or node).store, node.holder, lambda: None, multi_attached=None)
     return set(map(str, await taken_over(client, notes, list(notes.leases))))
 
 

@@ -16,7 +16,6 @@ from lab_node import SAN, SECOND, Node, run
 from enforcer.cluster.view import ClusterView, NoCluster
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.fencing.fences import Fences
-from enforcer.daemon.fencing.manager_fencings import ManagerFencings
 from enforcer.daemon.judging.answer_in_time import AnswerInTime
 from enforcer.daemon.leases.store_state import StoreState
 from enforcer.daemon.lvm.parts import VolumeParts
@@ -40,6 +39,7 @@ from enforcer.storage.dmtable import DmTable, DmTableError
 from enforcer.storage.filesystems.companions import Companions
 from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.util.clock import boot_ns
+from tools.rig.leases import lab_fencings
 
 T = TypeVar("T")
 LOCAL = DevNum(8, 32)  # no rule speaks of it
@@ -153,7 +153,7 @@ class Court:
             resolver=Resolver(node.devices, node.leases, node.tables, node.disks),
             consent=Consent(self.view, node.leases),
             fences=self.fences,
-            fencings=ManagerFencings(self.view, node.store, node.client.me.node),
+            fencings=lab_fencings(self.view, node.store, node.client.me.node),
             volumes=self.volumes,
             pods=self.pods,
             pools=self.watch,

@@ -15,6 +15,7 @@ from enforcer.cluster.view import NoCluster, Quorum
 from enforcer.daemon.fencing import fences as module
 from enforcer.daemon.fencing.fence_agents import Agents
 from enforcer.daemon.fencing.fences import Fences
+from enforcer.daemon.leases.grant.peer_uses import PeerUses
 from enforcer.model.lease import Denied, HeldLease, Holder
 from enforcer.settings import FenceAgent, Fencing
 from enforcer.stores.claims import Witness, check_fence, refusal
@@ -89,7 +90,9 @@ class Lab:
     def fences(self) -> Fences:
         view = View(lambda: self.quorum)
         agents = Agents(self.settings, ME.node, switch_off=self.off)
-        return Fences(agents, self.store, view, self.notice, now_ns=lambda: self.now_ns)
+        return Fences(
+            agents, self.store, view, self.notice, now_ns=lambda: self.now_ns, peer_uses=PeerUses(self.store, ME, None)
+        )
 
     def notice(self, kind: str, sentence: str, facts: Mapping[str, object]) -> None:
         self.told.append((kind, sentence))

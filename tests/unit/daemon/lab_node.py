@@ -39,7 +39,7 @@ from enforcer.stores.claims import Witness, judge, refusal
 from enforcer.util import clock
 from enforcer.util.errors import LeaseLost, StoreUnavailable
 from tools.rig.disks import Does, LabDisks
-from tools.rig.leases import lab_leases
+from tools.rig.leases import ignore, lab_leases, no_bystanders
 from tools.rig.tables import DictTables
 
 T = TypeVar("T")
@@ -283,6 +283,9 @@ class Node:
             policy=self.current,
             system=lambda **_: SystemDevices(self.system),
             deadline=self.sessions,
+            run_dir=None,
+            alone=False,
+            outdated=None,
         )
         self.client = LeaseClient(self.store, ME, lambda: self.session_until_ns, multi_attached=self.multi_attached)
         uses = Uses(self.tables, self.disks)
@@ -295,7 +298,9 @@ class Node:
 
     def reservations(self, *patterns: str) -> Reservations:
         luns = ReservedLuns(patterns, self.sysfs, ME.boot_id)
-        return Reservations(self.devices, self.store, ME, self.disks, luns, lambda _: (0, 0))
+        return Reservations(
+            self.devices, self.store, ME, self.disks, luns, lambda _: (0, 0), notice=ignore, bystanders=no_bystanders()
+        )
 
     def resolve(self, dev: DevNum) -> Device:
         known = self.there.get(dev)

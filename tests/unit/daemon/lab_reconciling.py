@@ -42,7 +42,7 @@ class Round:
         node.build()
         self.state = StoreState()
         self.uncounted = UncountedUses(node.devices, node.leases.uses, node.disks)
-        self.conflicts = Conflicts(self.board, node.devices.entries, ME, self.notice, with_facts=self.notice)
+        self.conflicts = Conflicts(self.board, node.devices.entries, ME, self.notice, in_handovers=dict)
         consent = Consent(self.view, node.leases)
         (node.sysfs / "proc").mkdir(exist_ok=True)
         (node.sysfs / "proc/diskstats").touch()

@@ -29,6 +29,7 @@ from enforcer.stores.claims import Witness, judge, refusal
 from enforcer.util.errors import StoreUnavailable
 from tools.rig.array import Array, NvmePath, ScsiPath
 from tools.rig.disks import LabDisks
+from tools.rig.leases import ignore, ignore_async, no_bystanders
 
 T = TypeVar("T")
 LUN, P1, P2, P3 = (ResourceId("wwn-a", path) for path in ((), ("p1",), ("p2",), ("p3",)))
@@ -172,10 +173,17 @@ class Machine:
             lambda dev: (self.uses.get(dev, 0), 0),
             notice=self.notice,
             multipathd=cast(Any, self.multipathd),
+            bystanders=no_bystanders(),
         )
         self.evictions: list[str] = []
         self.watch = Watch(
-            self.reservations, self.leases.values, self.notice, self.run_dir, evicted=self.evictions.append
+            self.reservations,
+            self.leases.values,
+            self.notice,
+            self.run_dir,
+            evicted=self.evictions.append,
+            stop_others=ignore_async,
+            hear_rosters=ignore,
         )
 
     def notice(self, kind: str, sentence: str) -> None:

@@ -30,7 +30,7 @@ class GuardTable:
     """``deadline``: leases hang on a session."""
 
     def __init__(
-        self, tables: Tables, policy: CurrentPolicy, *, deadline: bool, outdated: OutdatedStacks | None = None
+        self, tables: Tables, policy: CurrentPolicy, *, deadline: bool, outdated: OutdatedStacks | None
     ) -> None:
         self._outdated = outdated
         self._tables, self._policy, self._deadline = tables, policy, deadline

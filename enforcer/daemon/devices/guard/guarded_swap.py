@@ -24,7 +24,7 @@ FILE = "guarded-swap"  # a line each: MAJOR:MINOR
 class GuardedSwap:
     """Remembers it. ``in_table(dev)``: whether the guard's table has the device as guarded now."""
 
-    def __init__(self, in_table: Callable[[DevNum], bool], run_dir: Path | None = None) -> None:
+    def __init__(self, in_table: Callable[[DevNum], bool], run_dir: Path | None) -> None:
         """Without ``run_dir`` it is remembered as long as this object."""
         self._in_table, self._file = in_table, run_dir / FILE if run_dir else None
         self._known: frozenset[DevNum] | None = None

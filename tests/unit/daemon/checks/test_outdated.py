@@ -65,6 +65,8 @@ class Standby(Machine):
             system=lambda **_: SystemDevices({}),
             deadline=False,
             outdated=self.stacks,
+            run_dir=None,
+            alone=False,
         )
         self.devices.scanner.rescan()
         self.devices.uses.older.begin(self.disks.is_open)

@@ -27,7 +27,7 @@ from enforcer.policy.rules import Defaults, Policy
 from enforcer.storage.identity.system import SystemDevices
 from enforcer.storage.usage.scan import Usage
 from tools.rig.disks import LabDisks
-from tools.rig.leases import lab_leases
+from tools.rig.leases import ignore, lab_leases, no_bystanders
 from tools.rig.machine import Machine, naa, page, page83
 from tools.rig.tables import DictTables
 
@@ -59,11 +59,22 @@ class Host:
     def begin(self):
         tables, identities = DictTables(), self.machine.ids()
         policy = CurrentPolicy(Policy(rules=(SAN,), defaults=Defaults()))
-        self.devices = Devices(tables, identities, policy=policy, system=lambda **_: SystemDevices({}), deadline=False)
+        self.devices = Devices(
+            tables,
+            identities,
+            policy=policy,
+            system=lambda **_: SystemDevices({}),
+            deadline=False,
+            run_dir=None,
+            alone=False,
+            outdated=None,
+        )
         luns = ReservedLuns((), self.machine.root, ME.boot_id)
-        reservations = Reservations(self.devices, self.store, ME, self.array, luns, lambda _: (0, 0))
-        client = LeaseClient(self.store, ME, lambda: None)
-        paths = PathChecks(self.devices, self.array, lambda _kind, sentence: self.alarms.append(sentence))
+        reservations = Reservations(
+            self.devices, self.store, ME, self.array, luns, lambda _: (0, 0), notice=ignore, bystanders=no_bystanders()
+        )
+        client = LeaseClient(self.store, ME, lambda: None, multi_attached=None)
+        paths = PathChecks(self.devices, self.array, lambda _kind, sentence: self.alarms.append(sentence), killed=())
         self.leases = lab_leases(client, self.devices, Uses(tables, self.array), self.array, reservations, paths=paths)
         for dev in identities.devices():
             self.array.write(dev, 0, b"")

@@ -141,7 +141,7 @@ def test_a_lease_for_a_name_is_told_like_one_for_a_disk(node: Node, tmp_path: Pa
     async def scenario() -> None:
         news = News("node-1")
         subscriber, hears = await subscribe(news), LeaseNews(news)
-        client = LeaseClient(node.store, ME, lambda: None)
+        client = LeaseClient(node.store, ME, lambda: None, multi_attached=None)
         names = NamedLeases(client, tmp_path, cast(Any, None), hears.hear_notice)
         owner = same(os.getpid(), start_ticks(os.getpid()))
         assert owner is not None
@@ -168,7 +168,9 @@ def test_the_watch_over_names_sleeps_until_one_is_held(
         rounds.append(await asyncio.sleep(0))
 
     async def scenario() -> None:
-        names = NamedLeases(LeaseClient(node.store, ME, lambda: None), tmp_path, cast(Any, None), lambda *_: None)
+        names = NamedLeases(
+            LeaseClient(node.store, ME, lambda: None, multi_attached=None), tmp_path, cast(Any, None), lambda *_: None
+        )
         running = asyncio.create_task(names.run())
         await turn()
         owner = same(os.getpid(), start_ticks(os.getpid()))

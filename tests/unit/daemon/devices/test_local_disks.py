@@ -44,7 +44,7 @@ class Node:
         self.disks = LabDisks(root)
         self.tables = DictTables()
         self.catalogue = Catalogue()
-        self.table = GuardTable(self.tables, CurrentPolicy(self.policy), deadline=False)
+        self.table = GuardTable(self.tables, CurrentPolicy(self.policy), deadline=False, outdated=None)
         self.local = LocalDisks(self.table, self.catalogue, self.tables, self.disks)
 
     def add(self, device: Device, content: dict[int, bytes] = EXT4, seen_by: frozenset[str] = frozenset()) -> None:

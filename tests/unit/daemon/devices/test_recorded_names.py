@@ -12,18 +12,18 @@ from lab_node import ME, OTHER, run, turn
 
 from enforcer.cluster.own_manager_name import OwnManagerName
 from enforcer.cluster.pacemaker.pacemaker_configuration import read_configuration
-from enforcer.daemon.fencing.manager_fencings import ManagerFencings
 from enforcer.model.lease import Holder, NodeRecord
 from enforcer.model.manager_names import entry
 from tests.unit.daemon.fencing.test_manager_fencings import FENCED, Lab, done, silent
 from tests.unit.daemon.fencing.test_manager_fencings import lab as lab
+from tools.rig.leases import lab_fencings
 
 THIRD = replace(OTHER, node="db", boot_id="boot-of-db")
 
 
 @pytest.fixture
 def shared(lab: Lab) -> Lab:
-    lab.fencings = ManagerFencings(lab.view, lab.node.store, ME.node, shared_store=True)
+    lab.fencings = lab_fencings(lab.view, lab.node.store, ME.node, shared_store=True)
     return lab
 
 

@@ -54,7 +54,16 @@ def devices(
     tables = DictTables()
     tables.guard = Guards()
     identities = Identities(Path("/nonexistent"), node="node-1")
-    return Devices(tables, identities, policy=CurrentPolicy(POLICY), system=system, deadline=deadline, run_dir=run_dir)
+    return Devices(
+        tables,
+        identities,
+        policy=CurrentPolicy(POLICY),
+        system=system,
+        deadline=deadline,
+        run_dir=run_dir,
+        alone=False,
+        outdated=None,
+    )
 
 
 def known(*names: ResourceId, minor: int = 0, problem: str = "", guarding: Guarding | None = None) -> Known:

@@ -12,9 +12,10 @@ from test_manager_fencings import FENCED, SCSI, UNDER_WAY, Lab, done, silent
 from test_manager_fencings import lab as lab
 
 from enforcer.cluster.view import Fencing, NoCluster
-from enforcer.daemon.fencing.manager_fencings import SETTLE_S, ManagerFencings
+from enforcer.daemon.fencing.manager_fencings import SETTLE_S
 from enforcer.model.lease import Holder, NodeRecord
 from enforcer.util.errors import StoreUnavailable
+from tools.rig.leases import lab_fencings
 
 REBOOTED = replace(OTHER, boot_id="boot-10")
 
@@ -23,7 +24,7 @@ REBOOTED = replace(OTHER, boot_id="boot-10")
 def idle(lab: Lab) -> Lab:
     """No other node has a lease or a session."""
     lab.node.store.records.clear()
-    lab.fencings = ManagerFencings(lab.view, lab.node.store, ME.node, shared_store=True)
+    lab.fencings = lab_fencings(lab.view, lab.node.store, ME.node, shared_store=True)
     return lab
 
 
@@ -91,10 +92,10 @@ def test_nothing_is_polled_without_a_shared_store_or_without_a_manager(
 ) -> None:
     caplog.set_level("INFO")
     idle.view.told = StoreUnavailable("it was asked")
-    run(ManagerFencings(idle.view, idle.node.store, ME.node).look())
+    run(lab_fencings(idle.view, idle.node.store, ME.node).look())
     assert "it was asked" not in caplog.text
     run(idle.fencings.look())
     assert "it was asked" in caplog.text
     idle.node.store.calls.clear()
-    run(ManagerFencings(NoCluster(), idle.node.store, ME.node, shared_store=True).run())
+    run(lab_fencings(NoCluster(), idle.node.store, ME.node, shared_store=True).run())
     assert not idle.node.store.calls

@@ -13,9 +13,10 @@ from lab_view import View
 
 from enforcer.cluster.view import Fencing, NoCluster
 from enforcer.daemon.fencing import manager_fencings as module
-from enforcer.daemon.fencing.manager_fencings import SETTLE_S, ManagerFencings
+from enforcer.daemon.fencing.manager_fencings import SETTLE_S
 from enforcer.model.lease import Denied, HeldLease, Liveness, Standing
 from enforcer.util.errors import EnforcerError, StoreUnavailable
+from tools.rig.leases import lab_fencings
 
 START_S = 1_000_000.0  # what the clock on the wall says when a test begins
 SCSI = "fence_scsi may leave a node on"
@@ -45,7 +46,7 @@ class Lab:
 
     def __post_init__(self) -> None:
         self.node.store.fence_confirm = self._confirm
-        self.fencings = ManagerFencings(
+        self.fencings = lab_fencings(
             self.view, self.node.store, ME.node, lambda kind, said: self.notices.append((kind, said))
         )
 
@@ -257,7 +258,7 @@ def test_only_who_is_in_the_way_is_looked_for(lab: Lab) -> None:
         assert not await lab.fencings.freed((held,))  # seen for the first time
         lab.now_s, lab.view.told = 60, (done(55),)
         assert await lab.fencings.freed((held,)) and not await lab.fencings.freed(())
-        assert not await ManagerFencings(NoCluster(), lab.node.store, ME.node).freed((held,))
+        assert not await lab_fencings(NoCluster(), lab.node.store, ME.node).freed((held,))
 
     asyncio.run(scenario())
 
@@ -306,7 +307,7 @@ def test_a_use_gets_the_fencing_that_a_look_under_way_records(lab: Lab) -> None:
 
 def test_the_note_has_the_fenced_boot_in_a_key(lab: Lab) -> None:
     notes: list[tuple[object, ...]] = []
-    lab.fencings = ManagerFencings(lab.view, lab.node.store, ME.node, with_facts=lambda *note: notes.append(note))
+    lab.fencings = lab_fencings(lab.view, lab.node.store, ME.node, with_facts=lambda *note: notes.append(note))
     lab.look(0)
     lab.look(50, UNDER_WAY)
     lab.look(60, done(55))
@@ -315,7 +316,7 @@ def test_the_note_has_the_fenced_boot_in_a_key(lab: Lab) -> None:
 
 def test_a_fencing_also_ends_a_use_without_a_lease(lab: Lab) -> None:
     user = replace(OTHER, node="node-3")
-    lab.fencings = ManagerFencings(lab.view, lab.node.store, ME.node, users=lambda: [user])
+    lab.fencings = lab_fencings(lab.view, lab.node.store, ME.node, users=lambda: [user])
     lab.look(0)
     lab.look(50)
     assert lab.look(60, done(55, user.node)) == {user.node} and lab.recorded == [(user.node, user.boot_id, False)]

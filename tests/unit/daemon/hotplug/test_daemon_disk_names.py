@@ -85,6 +85,9 @@ class Node:
             policy=CurrentPolicy(Policy()),
             system=lambda **_: SystemDevices(),
             deadline=False,
+            run_dir=None,
+            alone=False,
+            outdated=None,
         )
         self.naming = DiskNaming(self.devices, self.names)
 

@@ -27,7 +27,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
 
 @asynccontextmanager
 async def listening(node: Node) -> AsyncIterator[Hotplug]:
-    with closing(Hotplug(node.devices, node.leases.partitions, lambda: None)) as hotplug:
+    with closing(Hotplug(node.devices, node.leases.partitions, lambda: None, looked_at=lambda _: None)) as hotplug:
         task = asyncio.create_task(hotplug.run())
         yield hotplug
         assert not task.done()

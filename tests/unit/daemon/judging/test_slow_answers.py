@@ -378,7 +378,7 @@ async def test_a_named_lease_waits_for_a_joining_that_begins_while_it_asks(court
         return Denied(Standing.UNKNOWN, "in other words", joining=True)
 
     store.acquire = first_call
-    names = NamedLeases(LeaseClient(store, ME, lambda: None), tmp_path, None, lambda *_: None)
+    names = NamedLeases(LeaseClient(store, ME, lambda: None, multi_attached=None), tmp_path, None, lambda *_: None)
     owner = same(os.getpid(), start_ticks(os.getpid()))
     assert (await names.acquire(Wish("vip/web", owner, stays=True))).token
     await names.release("vip/web", within_s=LONG_S)

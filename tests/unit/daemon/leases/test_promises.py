@@ -31,6 +31,7 @@ from enforcer.node.files import Beat, read_promises, read_resets
 from enforcer.node.identity import write_session
 from enforcer.stores.etcd.session import SessionFacts
 from enforcer.util.clock import boot_ns
+from tools.rig.leases import lab_promises
 
 
 @pytest.fixture
@@ -46,7 +47,7 @@ def promises(node: Node, tmp_path: Path) -> Promises:
     """Of a node whose keeper leaves time for a cut, and whose revoker is at work."""
     write_session(tmp_path, SessionFacts(1, 1, 20), tiers=Tiers(cut_s=3.0))
     files.write_beat(tmp_path, Beat(boot_ns(), 1))
-    return Promises(node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs)
+    return lab_promises(node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs)
 
 
 def scsi(root: Path, name: str, subsystem: str = "scsi") -> None:
@@ -127,7 +128,7 @@ def test_what_may_be_in_use_under_the_promise_of_a_reset_is_told_too(
     promises.tell(held(*both))
     assert read_resets(tmp_path) == (str(A1), str(B))
     store = StoreState()
-    again = Promises(node.devices.catalogue, tmp_path, store=store, root=node.sysfs)
+    again = lab_promises(node.devices.catalogue, tmp_path, store=store, root=node.sysfs)
     again.tell(held())
     assert read_resets(tmp_path) == (str(A1), str(B)), "what an earlier daemon has told stands until the store has said"
     store.adopted = True
@@ -142,7 +143,7 @@ def test_what_may_be_in_use_under_the_promise_of_a_reset_is_told_too(
 def test_a_reset_that_could_not_be_told_is_told_as_soon_as_it_can_be(node: Node, tmp_path: Path, again: str) -> None:
     """Else the keeper would take the node for one that writes nothing, and let others have the disk."""
     run_dir, mine = tmp_path / "run", held(leased(A1, Guarantee.WATCHDOG))
-    promises = Promises(node.devices.catalogue, run_dir, store=StoreState(adopted=True), root=node.sysfs)
+    promises = lab_promises(node.devices.catalogue, run_dir, store=StoreState(adopted=True), root=node.sysfs)
 
     async def scenario() -> None:
         run_dir.mkdir()
@@ -200,7 +201,7 @@ def test_a_daemon_that_starts_forgets_no_promise(node: Node, promises: Promises,
     """Its first word, before it has read the store, must not be that nothing is promised."""
     promises.tell(held(leased(A1)))
     store = StoreState()
-    again = Promises(node.devices.catalogue, tmp_path, store=store, root=node.sysfs)
+    again = lab_promises(node.devices.catalogue, tmp_path, store=store, root=node.sysfs)
     again.tell(held())
     assert told(tmp_path) == {"sda1": ("sda",)}
     again.tell(held(leased(B)))
@@ -364,7 +365,7 @@ def used() -> set[ResourceId]:
 @pytest.fixture
 def arming(node: Node, tmp_path: Path, used: set[ResourceId]) -> Promises:
     files.write_deadline(tmp_path, boot_ns() + 10**12, cut_s=3.0, watchdog_s=0.0)
-    return Promises(
+    return lab_promises(
         node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs, used=used.__contains__
     )
 
@@ -383,7 +384,7 @@ def test_a_disk_in_use_is_told_before_its_grant_and_then_its_lease_decides(armin
 @pytest.mark.parametrize("promised", [Guarantee.CUT, Guarantee.WATCHDOG])
 def test_the_next_daemons_keep_a_disk_told_until_one_has_heard_of_its_lease(arming, node, tmp_path, promised) -> None:
     def restarted() -> Promises:
-        promises = Promises(node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs)
+        promises = lab_promises(node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs)
         promises.tell({}, [B])
         return promises
 
@@ -402,7 +403,7 @@ def test_a_disk_stays_told_although_the_next_daemon_cannot_read_the_file_at_firs
     arming.arm([A1], promised)
     before = told(tmp_path), read_resets(tmp_path)
     with mock.patch.object(Path, "read_text", side_effect=OSError(errno.ENFILE, "too many open files")):
-        promises = Promises(node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs)
+        promises = lab_promises(node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs)
         with pytest.raises(OSError, match="too many open files"):
             promises.tell({})
     promises.tell({}, [B])
@@ -411,7 +412,7 @@ def test_a_disk_stays_told_although_the_next_daemon_cannot_read_the_file_at_firs
 
 def test_a_disk_is_armed_although_the_start_could_not_read_the_file(arming, node, tmp_path):
     with mock.patch.object(Path, "read_text", side_effect=OSError):
-        promises = Promises(
+        promises = lab_promises(
             node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs, used=bool
         )
     assert promises.arm([A1], Guarantee.CUT) is Guarantee.CUT
@@ -421,7 +422,7 @@ def test_a_disk_is_armed_although_the_start_could_not_read_the_file(arming, node
 def test_a_lease_is_told_by_the_next_call_if_its_own_has_failed(node, tmp_path):
     lease = held(leased(A1, Guarantee.CUT))
     with mock.patch.object(Path, "read_text", side_effect=OSError):
-        promises = Promises(node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs)
+        promises = lab_promises(node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs)
         with pytest.raises(OSError):
             promises.tell(lease, [A1])
     promises.tell(lease, [B])
@@ -431,7 +432,7 @@ def test_a_lease_is_told_by_the_next_call_if_its_own_has_failed(node, tmp_path):
 @pytest.mark.parametrize("text", ["{", "[]", '{"armed": [1]}', '{"armed": {"a": []}}'])
 def test_damaged_promises_are_logged_at_the_start_and_not_overwritten(node, tmp_path, caplog, text) -> None:
     (tmp_path / files.PROMISED).write_text(text)
-    promises = Promises(node.devices.catalogue, tmp_path, store=StoreState(), root=node.sysfs)
+    promises = lab_promises(node.devices.catalogue, tmp_path, store=StoreState(), root=node.sysfs)
     assert "cannot read" in caplog.text
     with pytest.raises(ValueError):
         promises.tell({})
@@ -453,7 +454,7 @@ def test_a_disk_whose_grant_never_comes_is_told_until_its_use_ends(arming, used,
 @pytest.mark.usefixtures("promises", "arming")
 def test_the_lease_of_a_pool_does_not_weaken_the_promise_of_its_members_in_use(node, tmp_path) -> None:
     pool, state = ResourceId("name:pool:md-" + "01" * 16), StoreState(adopted=True)
-    both = Promises(
+    both = lab_promises(
         node.devices.catalogue, tmp_path, store=state, root=node.sysfs, used=(A1, B).__contains__, members=lambda _: [B]
     )
     assert both.arm([pool, A1], Guarantee.CUT) is Guarantee.CUT

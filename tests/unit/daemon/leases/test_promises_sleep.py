@@ -10,7 +10,6 @@ from lab_node import A1, ME, run
 from lab_waiting import pass_s, until
 
 from enforcer.daemon.leases.holdings import Held
-from enforcer.daemon.leases.promises import Promises
 from enforcer.daemon.leases.store_state import StoreState
 from enforcer.install import layout
 from enforcer.model.disks.resource import Mode
@@ -24,6 +23,7 @@ from enforcer.node.named import Named, write_named
 from enforcer.node.session import SessionFacts
 from enforcer.settings import Settings
 from enforcer.settings.lost import Lost, Pauses
+from tools.rig.leases import lab_promises
 
 SHIPPED = layout.shipped(Path("/usr"))
 
@@ -36,7 +36,7 @@ class Machine:
         self.said = ""
 
     def daemon(self, *, adopted=True):
-        return Promises(
+        return lab_promises(
             self.node.devices.catalogue, self.run_dir, store=StoreState(adopted=adopted), root=self.node.sysfs
         )
 

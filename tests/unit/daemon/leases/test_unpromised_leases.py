@@ -11,19 +11,19 @@ from unittest import mock
 import pytest
 from lab_node import A1, A2, ME, PART, PART2, SECOND, B, Node, run
 
-from enforcer.daemon.leases.promises import Promises
 from enforcer.daemon.leases.store_state import StoreState
 from enforcer.keeper.watchdog_feeding import used
 from enforcer.kernel.abi import GuardState
 from enforcer.linux.files import atomic_file
 from enforcer.model.lease import Guarantee
 from enforcer.storage.usage.scan import Usage
+from tools.rig.leases import lab_promises
 
 
 @pytest.fixture(params=[Guarantee.CUT, Guarantee.WATCHDOG])
 def full(node: Node, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Node]:
     """A node with a full /run. It holds A1, and has not heard of its grant of B."""
-    node.tell = Promises(node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs).tell
+    node.tell = lab_promises(node.devices.catalogue, tmp_path, store=StoreState(adopted=True), root=node.sysfs).tell
     run(node.hold(node.there[PART]))
     node.store.hold(B, ME, guarantee=request.param)
     with mock.patch.object(atomic_file, "write", side_effect=OSError(errno.ENOSPC, "No space left on device")):

@@ -415,7 +415,7 @@ def test_a_write_of_the_source_after_one_of_the_heir_is_a_conflict(side, dev, ow
         NoBoard(),
         side.node.devices.entries,
         ME,
-        lambda *notice: notices.append(notice),
+        lambda *notice: notices.append(notice[:2]),
         in_handovers=side.volumes.double_writes.found,
     )
 
@@ -450,7 +450,7 @@ def test_the_record_of_another_boot_with_this_name_counts_and_is_left_alone(side
     twin = DoubleUse(ME.node, "boot-0", B, "sdb is mounted at /srv", (OTHER.node,))
     mine = {r: replace(twin, boot_id=ME.boot_id, resource=r) for r in own}
     conflicts = Conflicts(
-        board, side.node.devices.entries, ME, lambda *notice: notices.append(notice), in_handovers=lambda: mine
+        board, side.node.devices.entries, ME, lambda *notice: notices.append(notice[:2]), in_handovers=lambda: mine
     )
 
     async def scenario():

@@ -96,7 +96,7 @@ async def test_a_daemon_that_starts_after_a_restore_reports_the_pools_that_run(s
         reports.append(await gather())
 
     s.store.rebuilder = lambda: SimpleNamespace(report=report)
-    client = LeaseClient(s.store, ME, lambda: None)
+    client = LeaseClient(s.store, ME, lambda: None, multi_attached=None)
     no_names = SimpleNamespace(doubt=str, held=tuple)
     pools = partial(running_pools, s.watch.readings, s.node.disks)
     await StoreRebuild(client, s.node.devices, s.node.leases, no_names, lambda *_: None, pools).report()

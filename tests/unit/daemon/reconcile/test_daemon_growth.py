@@ -47,7 +47,7 @@ async def another_node_sees_all_luns(node: Node) -> None:
 async def a_uevent_for_every_disk(node: Node) -> None:
     threads: list[int] = []
     node.devices.scanner._identities.resolve = lambda dev: threads.append(threading.get_ident()) or node.resolve(dev)
-    with closing(Hotplug(node.devices, node.leases.partitions, lambda: None)) as hotplug:
+    with closing(Hotplug(node.devices, node.leases.partitions, lambda: None, looked_at=lambda _: None)) as hotplug:
         task = asyncio.create_task(hotplug.run())
         for dev in node.there:
             hotplug.look_soon(dev)

@@ -23,14 +23,14 @@ from enforcer.util.errors import EnforcerError, StoreStopped
 
 
 def restored(node, run_dir):
-    names = NamedLeases(LeaseClient(node.store, ME, lambda: None), run_dir, None, lambda *_: None)
+    names = NamedLeases(LeaseClient(node.store, ME, lambda: None, multi_attached=None), run_dir, None, lambda *_: None)
     names.restore()
     return names
 
 
 def test_a_node_whose_list_of_names_is_damaged_does_not_report_to_a_restored_store(node, tmp_path):
     (tmp_path / NAMED).write_text("{")
-    client = LeaseClient(node.store, ME, lambda: None)
+    client = LeaseClient(node.store, ME, lambda: None, multi_attached=None)
     rebuild = StoreRebuild(client, node.devices, node.leases, restored(node, tmp_path), lambda *_: None)
     with pytest.raises(StoreStopped, match="is damaged"):
         run(rebuild._gather())

@@ -237,7 +237,13 @@ def test_a_reader_without_a_lease_gives_back_a_left_over_one(court: Court, node:
 
 def test_a_use_under_a_lease_of_readers_is_reported_as_a_writer(court: Court, node: Node) -> None:
     names: Any = SimpleNamespace(held=list, doubt=str)
-    rebuild = StoreRebuild(LeaseClient(node.store, ME, lambda: None), node.devices, node.leases, names, lambda *_: None)
+    rebuild = StoreRebuild(
+        LeaseClient(node.store, ME, lambda: None, multi_attached=None),
+        node.devices,
+        node.leases,
+        names,
+        lambda *_: None,
+    )
     read(court)
     assert [lease.mode for lease in run(rebuild._gather()).uses] == [Mode.PR]
     node.leases.readers.remove(SECOND)

@@ -72,6 +72,7 @@ def test_a_disk_comes_back_when_nothing_uses_it_and_the_session_lives(
         tmp_path,
         busy=node.leases.uses.busy,
         notice=lambda kind, _sentence, _more: told.append(kind),
+        reconfigure=lambda: None,
     )
     run(back.once())
     assert (node.sysfs / "sys/block/sda/device/state").read_text().strip() == state
@@ -93,7 +94,9 @@ def test_a_disk_that_does_not_answer_keeps_one_thread_and_no_other_disk(
     def states() -> list[str]:
         return [(node.sysfs / f"sys/block/{name}/device/state").read_text().strip() for name in ("sda", "sdb")]
 
-    back = WayBack(node.devices, node.disks, tmp_path, busy=node.leases.uses.busy, notice=lambda *_: None)
+    back = WayBack(
+        node.devices, node.disks, tmp_path, busy=node.leases.uses.busy, notice=lambda *_: None, reconfigure=lambda: None
+    )
 
     async def rounds() -> None:
         try:
