@@ -23,7 +23,6 @@ from enforcer.stores.etcd.connection.client import EtcdClient
 from enforcer.stores.etcd.session import EtcdSession
 from enforcer.stores.etcd.store import EtcdStore
 from enforcer.util.errors import EnforcerError, StoreUnavailable
-from tools.rig.leases import lab_fencings
 
 TTL_S = 10
 CLUSTER = "lab"
@@ -62,7 +61,9 @@ async def want(url: str, lun: str, signal_file: str = "/") -> None:
     await opened(session)
     store = EtcdStore(client, CLUSTER, me, session=lambda: session.facts, ttl_s=TTL_S)
     view = PacemakerView(lambda path: None, lease_store=True, power_agents=["fence_lab"])
-    fencings = lab_fencings(view, store, me.node, shared_store=True)
+    fencings = ManagerFencings(
+        view, store, me.node, lambda *_: None, with_facts=lambda *_: None, users=tuple, shared_store=True
+    )
     beside = [asyncio.create_task(renewed(session)), asyncio.create_task(fencings.run())]
     if not Path(signal_file).exists():
         print(json.dumps({"reason": "idle"}), flush=True)

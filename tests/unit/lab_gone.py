@@ -23,7 +23,7 @@ from enforcer.storage.identity.map_memory import MapMemory
 from enforcer.storage.identity.resolve import Identities
 from enforcer.storage.identity.system import SystemDevices
 from tools.rig.disks import LabDisks
-from tools.rig.leases import ignore, lab_leases, no_bystanders
+from tools.rig.leases import ignore, lab_leases, no_bystanders, no_outdated_stacks
 from tools.rig.machine import Machine
 from tools.rig.tables import DictTables
 
@@ -55,7 +55,7 @@ class Host(Machine):
             deadline=False,
             run_dir=self.run_dir,
             alone=False,
-            outdated=None,
+            outdated=no_outdated_stacks(),
         )
         uses = Uses(self.tables, self.disks)
         luns = ReservedLuns((), self.run_dir, self.me.boot_id)

@@ -11,6 +11,7 @@ from enforcer.cluster.view import ClusterView
 from enforcer.daemon.checks.paths import PathChecks
 from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
 from enforcer.daemon.fencing.manager_fencings import ManagerFencings
 from enforcer.daemon.leases.grant.binding import Binding
 from enforcer.daemon.leases.grant.grant_checks import GrantChecks
@@ -62,7 +63,7 @@ def lab_leases(
     """
     store, me, state = client.store, client.me, StoreState()
     cluster = RememberedCluster(store, me, lambda: None)
-    peers = PeerUses(cast(LeaseStore, _NoOtherNodes()), me, devices)
+    peers = PeerUses(cast(LeaseStore, _NoOtherNodes()), me, devices.other_nodes)
     return make_leases(
         client,
         devices,
@@ -94,6 +95,11 @@ class _NoUses:
 def no_bystanders() -> Bystanders:
     """Build the bystanders of a cluster that has none."""
     return Bystanders(_NoUses(), ignore)
+
+
+def no_outdated_stacks() -> OutdatedStacks:
+    """Build an empty list of outdated stacks, for a test that adds none. Its file cannot exist."""
+    return OutdatedStacks(Path("/proc/self/no-outdated-stacks"), "boot")
 
 
 def lab_promises(

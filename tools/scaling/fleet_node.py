@@ -37,7 +37,7 @@ from enforcer.stores.etcd.store import EtcdStore
 from enforcer.stores.kubernetes.session import KubernetesSession
 from enforcer.stores.kubernetes.store import KubernetesStore
 from tools.rig.disks import Disks
-from tools.rig.leases import ignore, lab_leases, no_bystanders
+from tools.rig.leases import ignore, lab_leases, no_bystanders, no_outdated_stacks
 from tools.rig.tables import DictTables
 from tools.scaling.traffic import CountingClient
 
@@ -114,7 +114,7 @@ def daemon_of(member: Node, site: Site, mode: RuleMode = RuleMode.ENFORCE, *, ha
         deadline=True,
         run_dir=None,
         alone=False,
-        outdated=None,
+        outdated=no_outdated_stacks(),
     )
     devices.scanner.rescan()
     uses, state = Uses(tables, disks), StoreState()

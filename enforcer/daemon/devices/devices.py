@@ -41,7 +41,7 @@ class Devices:
         deadline: bool,
         run_dir: Path | None,
         alone: bool,
-        outdated: OutdatedStacks | None,
+        outdated: OutdatedStacks,
     ) -> None:
         """``system(guarded=...)`` finds what the node itself lives on (``system_devices``).
 

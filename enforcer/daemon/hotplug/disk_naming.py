@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import logging
 
-from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.scanner import Scanner
 from enforcer.storage.identity.given_names import NamesOfDisks
 
 log = logging.getLogger(__name__)
@@ -20,8 +20,8 @@ EVERY_S = 3.0  # udev makes its links some time after the kernel has told of a d
 class DiskNaming:
     """``names``: None if the settings give no names. Then nothing is done."""
 
-    def __init__(self, devices: Devices, names: NamesOfDisks | None) -> None:
-        self._devices, self._names = devices, names
+    def __init__(self, scanner: Scanner, names: NamesOfDisks | None) -> None:
+        self._scanner, self._names = scanner, names
         self._new = asyncio.Event()
         self._told: set[str] = set()
 
@@ -38,8 +38,8 @@ class DiskNaming:
                     await self._new.wait()
             self._new.clear()
             try:
-                await asyncio.to_thread(self._devices.scanner.learn_names)
-                await self._devices.scanner.apply_names()
+                await asyncio.to_thread(self._scanner.learn_names)
+                await self._scanner.apply_names()
             except Exception:
                 log.exception("cannot read the names of disks; retrying")
 

@@ -15,7 +15,7 @@ import logging
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 
-from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.reservations.lun_ports import LunPorts, why
 from enforcer.linux import nvme_sysfs
 from enforcer.linux.files.late_writes import LateWrites
@@ -39,7 +39,7 @@ class RawUsers:
 
     def __init__(
         self,
-        devices: Devices,
+        catalogue: Catalogue,
         disks: DiskAccess,
         run_dir: Path,
         writers: Callable[[], Mapping[DevNum, Collection[int]]],
@@ -48,7 +48,7 @@ class RawUsers:
     ) -> None:
         self._cut = cut or self._sever
         self._fail = cut or self._load_error_table
-        self._devices = devices
+        self._catalogue = catalogue
         self._disks = disks
         self._run_dir = run_dir
         self._writers = writers
@@ -57,7 +57,7 @@ class RawUsers:
 
     async def stop(self, lun: str, used: list[DevNum], shut_down: set[DevNum]) -> None:
         """Cut a LUN off, unless all its uses are filesystems that have been shut down. Raises nothing."""
-        devices = self._devices.catalogue.on_lun(lun)
+        devices = self._catalogue.on_lun(lun)
         under_maps = {dev for each in devices if each.name.startswith("dm-") for dev in each.below}
         opened = self._opened()
         if all(dev in shut_down | under_maps and dev not in opened for dev in used):
@@ -91,13 +91,11 @@ class RawUsers:
         return not await _attempt(self._make_read_only, device.resources[0].lun, device)
 
     def _is_nvme(self, lun: str) -> bool:
-        return any(
-            nvme_sysfs.is_namespace(path.name) for path in LunPorts(lun, self._devices.catalogue, self._disks).paths()
-        )
+        return any(nvme_sysfs.is_namespace(path.name) for path in LunPorts(lun, self._catalogue, self._disks).paths())
 
     def _ways(self, lun: str) -> list[Device]:
         """The paths of a map stay, unless a program has opened them: the daemon needs them to leave the LUN."""
-        ports = LunPorts(lun, self._devices.catalogue, self._disks)
+        ports = LunPorts(lun, self._catalogue, self._disks)
         opened = self._opened() if ports.maps() else ()  # it reads all uses of the node
         return [*ports.maps(), *(path for path in ports.paths() if not ports.maps() or path.dev in opened)]
 

@@ -10,7 +10,7 @@ from dataclasses import asdict
 from typing import Any, TypeVar
 
 from enforcer.daemon.control.server import Answer
-from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.leases.release.idle_luns import IdleLuns
 from enforcer.daemon.reservations.lease_reservations import Reservations
 from enforcer.daemon.reservations.trial import Findings, Trial
@@ -29,13 +29,13 @@ class TrialVerb:
 
     def __init__(
         self,
-        devices: Devices,
+        catalogue: Catalogue,
         idle: IdleLuns,
         reservations: Reservations,
         store: LeaseStore,
         notice: Callable[[str, str], None],
     ) -> None:
-        self._devices, self._idle, self._reservations = devices, idle, reservations
+        self._catalogue, self._idle, self._reservations = catalogue, idle, reservations
         self._store, self._notice = store, notice
         self._running: set[asyncio.Task[Any]] = set()
 
@@ -73,7 +73,7 @@ class TrialVerb:
 
     def _disk(self, lun: str) -> Device:
         """The LUN's map, or else a path. Raises EnforcerError."""
-        ports = self._reservations.member(lun).ports if self._devices.catalogue.on_lun(lun) else None
+        ports = self._reservations.member(lun).ports if self._catalogue.on_lun(lun) else None
         if ports is None or not ports.paths():
             raise EnforcerError(f"this node has no path to {lun}", hint="enforcer who lists its LUNs")
         disk = (*ports.maps(), *ports.paths())[0]

@@ -12,7 +12,7 @@ import logging
 from collections.abc import Collection
 from functools import partial
 
-from enforcer.daemon.devices.devices import Devices
+from enforcer.daemon.devices.catalogue import Catalogue
 from enforcer.daemon.usage.counts import Uses
 from enforcer.kernel import abi
 from enforcer.model.disks.resource import Device, DevNum
@@ -27,8 +27,8 @@ FLAG = Patience(2.0, step="the read-only flag of {}")
 class Readers:
     """Writes the table. All methods run on the daemon's loop."""
 
-    def __init__(self, devices: Devices, uses: Uses, disks: DiskAccess) -> None:
-        self._devices, self._uses, self._disks, self._table = devices, uses, disks, uses.readers
+    def __init__(self, catalogue: Catalogue, uses: Uses, disks: DiskAccess) -> None:
+        self._catalogue, self._uses, self._disks, self._table = catalogue, uses, disks, uses.readers
         self._coming: dict[int, tuple[Collection[DevNum], int]] = {}  # request -> its devices, and until when (ns)
 
     def __contains__(self, dev: DevNum) -> bool:
@@ -41,7 +41,7 @@ class Readers:
 
     def meeting(self, device: Device) -> list[Device]:
         """The readers' devices that share storage with this one."""
-        known = (each.device for each in map(self._devices.known.get, self.all()) if each is not None)
+        known = (each.device for each in map(self._catalogue.known.get, self.all()) if each is not None)
         return [each for each in known if any(r.meets(own) for r in each.resources for own in device.resources)]
 
     def could_read(self, members: Collection[DevNum]) -> bool:
@@ -75,7 +75,7 @@ class Readers:
         """
         root = self._disks.root
         for dev in members:
-            known = self._devices.known.get(dev)
+            known = self._catalogue.known.get(dev)
             if known is not None and known.guarding.audit:
                 continue  # a rule that only watches changes nothing
             disk = read_only.whole_disk(root, dev)
@@ -125,7 +125,7 @@ class Readers:
         """Set the flag again where a BLKROSET has passed the gate just before the entry: XFS writes at an umount."""
         self.forget_unused()
         for dev in self.all():
-            known = self._devices.known.get(dev)
+            known = self._catalogue.known.get(dev)
             if known is None or read_only.is_read_only(self._disks.root, dev):
                 continue
             if not known.guarding.guarded or known.guarding.audit:
@@ -142,5 +142,5 @@ class Readers:
             self._table.put(dev.to_kernel(), abi.Reader(token=token, disk=entry.disk))
 
     def _used(self, dev: DevNum) -> bool:
-        known = self._devices.known.get(dev)
+        known = self._catalogue.known.get(dev)
         return self._uses.seems_used(dev) or (known is not None and bool(known.device.in_use))

@@ -39,7 +39,7 @@ class Disks(Feature):
     local: LocalDisks
 
 
-async def find_devices(base: Base, kernel: Gate, outdated: OutdatedStacks | None) -> tuple[Devices, DiskNaming]:
+async def find_devices(base: Base, kernel: Gate, outdated: OutdatedStacks) -> tuple[Devices, DiskNaming]:
     """Put every device of this node into the kernel's tables, before anything is enforced.
 
     A gate that has outlived the last daemon keeps its entries until ``resume_writing``. Without the claims and the
@@ -75,7 +75,7 @@ async def find_devices(base: Base, kernel: Gate, outdated: OutdatedStacks | None
     if not devices.other_nodes.alone:
         devices.content_names = await asyncio.to_thread(content_names.read, base.settings.paths.state_dir)
     await asyncio.to_thread(devices.scanner.rescan)
-    return devices, DiskNaming(devices, names)
+    return devices, DiskNaming(devices.scanner, names)
 
 
 @contextmanager

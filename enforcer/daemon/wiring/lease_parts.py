@@ -53,7 +53,7 @@ def make_leases(
     ``is_stopped(resource)``: it has uses that were stopped, because their lease was taken over.
     """
     ledger = Ledger(client.store, devices, reservations, Turns(lambda: boot_ns()), tell, is_stopped)
-    readers = Readers(devices, uses, disks)
+    readers = Readers(devices.catalogue, uses, disks)
     sharing = Sharing(ledger.held, devices.entries, uses, readers)
     kept = KeptLeases(ledger.held)
     waivers = Waivers(ledger, client.session, disks)

@@ -76,7 +76,7 @@ def wire(
     store, me, disks, notice = base.store, base.me, base.disks, base.recorder.notice
     session = OwnSession(base.settings, tables)
     uses = Uses(tables, disks)
-    peer_uses = PeerUses(store, me, devices)
+    peer_uses = PeerUses(store, me, devices.other_nodes)
     bystanders = Bystanders(peer_uses, notice)
     reservations = Reservations(
         devices, store, me, disks, base.reserved, uses.writing, notice=notice, bystanders=bystanders
@@ -104,7 +104,7 @@ def wire(
     writers = UnleasedWriters(devices, uncounted, disks)
     binding = Binding(terms.free_marker(base.run_dir, base.settings.store), base.store_state, session.facts)
     tell = to_all(promises.tell, binding.hear, news.hear, LeaseRecords(notice).hear, writers.hear, disk_leases.hear)
-    raw_users = RawUsers(devices, disks, base.run_dir, uses.writers, notice, base.start.cut)
+    raw_users = RawUsers(devices.catalogue, disks, base.run_dir, uses.writers, notice, base.start.cut)
     shut_down = base.start.shut_down or partial(shut_down_mounts, disks.root)
     deadlines = base.settings.store.deadlines()
     stopper = UseStopper(devices, uses, disks, raw_users, shut_down, notice)

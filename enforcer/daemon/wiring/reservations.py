@@ -17,7 +17,7 @@ from enforcer.daemon.wiring.feature import Feature
 @asynccontextmanager
 async def wired(base: Base, core: Core) -> AsyncIterator[Feature]:
     """Let a trial remove its keys at the end."""
-    trials = TrialVerb(core.devices, core.leases.idle, core.reservations, base.store, base.recorder.notice)
+    trials = TrialVerb(core.devices.catalogue, core.leases.idle, core.reservations, base.store, base.recorder.notice)
     evictions = EvictVerbs(core.reservations, base.store, base.reserved)
     left = LeftVerb(core.reservations, core.leases, base.reserved.keys)
     try:

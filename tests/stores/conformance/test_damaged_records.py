@@ -68,8 +68,7 @@ def test_an_unreadable_list_of_disks_ends_neither_a_lease_nor_a_use(cluster):
             return uses.against([ResourceId(name)], Mode.EX, LONG_S, granted=True)
 
         one, two = await two_nodes(c)
-        devices = SimpleNamespace(other_nodes=SimpleNamespace(alone=False))
-        running, started = (PeerUses(two.store, two.holder, devices) for _ in range(2))
+        running, started = (PeerUses(two.store, two.holder, SimpleNamespace(alone=False)) for _ in range(2))
         running.learn(await two.store.nodes(), boot_ns())
         await damage_list(c, one)
         for nodes in (await two.store.nodes(), await (await look_nearby(two.store)).nodes()):
@@ -152,7 +151,7 @@ def test_the_refusal_for_a_dead_node_with_an_unreadable_list_ends_by_its_remedy(
         await one.crash()
         await write(c, delete(Layout(c.cluster).node("node-1")))
         await damage_list(c, one)
-        uses = PeerUses(two.store, two.holder, SimpleNamespace(other_nodes=SimpleNamespace(alone=False)))
+        uses = PeerUses(two.store, two.holder, SimpleNamespace(alone=False))
         assert await against()
         await two.store.fence_confirm("node-1", one.holder.boot_id, "root")
         assert (await against()).remedy.endswith("enforcer node retire node-1")

@@ -28,6 +28,7 @@ from enforcer.storage.identity.system import SystemDevices
 from enforcer.stores.interface import TellsNearby
 from tools.rig import labels
 from tools.rig.disks import SIZE, Disks
+from tools.rig.leases import no_outdated_stacks
 from tools.rig.machine import Machine
 from tools.rig.tables import DictTables
 
@@ -50,7 +51,7 @@ class Guest:
             deadline=True,
             run_dir=None,
             alone=False,
-            outdated=None,
+            outdated=no_outdated_stacks(),
         )
         devices.scanner.rescan()
         own = OwnDisks(devices, policy, Uses(tables, disks), disks)

@@ -26,7 +26,7 @@ def test_a_use_refuses_what_it_meets_until_its_node_is_fenced(cluster):
             {UnleasedUse(ResourceId.parse("a/p1"), system=True), UnleasedUse(ResourceId("b"), system=False)}
         )
         await one.store.publish(Published(frozenset(), uses=uses).entries(), "digest")
-        peers = PeerUses(two.store, two.holder, SimpleNamespace(other_nodes=SimpleNamespace(alone=False)))
+        peers = PeerUses(two.store, two.holder, SimpleNamespace(alone=False))
         await until(lambda: against("a"))  # an API server answers from its cache
         for name in ("a", "a/p1", "b/p1"):
             assert [each.lease.holder for each in (await against(name)).users] == [one.holder]

@@ -15,6 +15,7 @@ from lab_waiting import until
 
 from enforcer.daemon.leases import leases
 from enforcer.daemon.leases.release import releases
+from enforcer.daemon.wiring import lease_parts
 from enforcer.model.clean_release import Release
 from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.model.intent import Effect, Verdict
@@ -122,7 +123,7 @@ class Group:
 
         monkeypatch.setattr(OpenDisk, "read", noted)
         monkeypatch.setattr(node.leases, "acquire", counted)
-        for module in (leases, releases):
+        for module in (leases, lease_parts, releases):
             monkeypatch.setattr(module, "boot_ns", lambda: self._now_ns)
 
     def pass_s(self, seconds: float) -> None:

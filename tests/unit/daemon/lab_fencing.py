@@ -12,6 +12,7 @@ from lab_node import ME, OTHER, B, Store
 
 from enforcer.cluster.fence_agent import NotOff, WasOff
 from enforcer.cluster.view import NoCluster, Quorum
+from enforcer.daemon.devices.peers.other_nodes import OtherNodes
 from enforcer.daemon.fencing import fences as module
 from enforcer.daemon.fencing.fence_agents import Agents
 from enforcer.daemon.fencing.fences import Fences
@@ -91,7 +92,12 @@ class Lab:
         view = View(lambda: self.quorum)
         agents = Agents(self.settings, ME.node, switch_off=self.off)
         return Fences(
-            agents, self.store, view, self.notice, now_ns=lambda: self.now_ns, peer_uses=PeerUses(self.store, ME, None)
+            agents,
+            self.store,
+            view,
+            self.notice,
+            now_ns=lambda: self.now_ns,
+            peer_uses=PeerUses(self.store, ME, OtherNodes(unknown=False, alone=False)),
         )
 
     def notice(self, kind: str, sentence: str, facts: Mapping[str, object]) -> None:

@@ -39,7 +39,7 @@ from enforcer.stores.claims import Witness, judge, refusal
 from enforcer.util import clock
 from enforcer.util.errors import LeaseLost, StoreUnavailable
 from tools.rig.disks import Does, LabDisks
-from tools.rig.leases import ignore, lab_leases, no_bystanders
+from tools.rig.leases import ignore, lab_leases, no_bystanders, no_outdated_stacks
 from tools.rig.tables import DictTables
 
 T = TypeVar("T")
@@ -285,7 +285,7 @@ class Node:
             deadline=self.sessions,
             run_dir=None,
             alone=False,
-            outdated=None,
+            outdated=no_outdated_stacks(),
         )
         self.client = LeaseClient(self.store, ME, lambda: self.session_until_ns, multi_attached=self.multi_attached)
         uses = Uses(self.tables, self.disks)

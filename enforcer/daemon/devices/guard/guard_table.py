@@ -29,9 +29,7 @@ _NEAR = frozenset({"local"})  # not SAS: an array can put another LUN behind a d
 class GuardTable:
     """``deadline``: leases hang on a session."""
 
-    def __init__(
-        self, tables: Tables, policy: CurrentPolicy, *, deadline: bool, outdated: OutdatedStacks | None
-    ) -> None:
+    def __init__(self, tables: Tables, policy: CurrentPolicy, *, deadline: bool, outdated: OutdatedStacks) -> None:
         self._outdated = outdated
         self._tables, self._policy, self._deadline = tables, policy, deadline
         self.scratch = Scratch()

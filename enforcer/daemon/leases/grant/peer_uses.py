@@ -20,8 +20,8 @@ from dataclasses import replace
 from shlex import quote
 from typing import NamedTuple
 
-from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.devices.guard.grips import Hold
+from enforcer.daemon.devices.peers.other_nodes import OtherNodes
 from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.disks.disk_content import has_claim_of_boot
 from enforcer.model.disks.disk_facts import MOVED, UnleasedUse, claims_for_the_boot, too_old_version, uses_in
@@ -73,10 +73,10 @@ class _Use(NamedTuple):
 class PeerUses:
     """All methods run on the daemon's loop. A store that does not answer gives a refusal."""
 
-    def __init__(self, store: LeaseStore, me: Holder, devices: Devices) -> None:
+    def __init__(self, store: LeaseStore, me: Holder, other_nodes: OtherNodes) -> None:
         self._store = store
         self._me = me
-        self._devices = devices
+        self._other_nodes = other_nodes
         self._search = store if isinstance(store, FindsUses) else None
         self._records: Sequence[NodeRecord] = ()
         self._parsed: dict[int, frozenset[UnleasedUse]] = {}  # by the id of the entries in ``_records``
@@ -243,7 +243,7 @@ class PeerUses:
         current = self._search is None and boot_ns() - self._asked_ns < CURRENT_S * SECOND_NS
         current &= self._all_known
         unknown = [r for r in wanted if not (current and r.lun in self._listed) and not is_node_only(r.lun)]
-        return not unknown or self._devices.other_nodes.alone
+        return not unknown or self._other_nodes.alone
 
     async def _read(self, wanted: Collection[ResourceId], mode: Mode) -> list[_Use]:
         """Find the uses that may still last. The stack of a cluster filesystem keeps its own nodes apart."""

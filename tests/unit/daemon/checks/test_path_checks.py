@@ -27,7 +27,7 @@ from enforcer.policy.rules import Defaults, Policy
 from enforcer.storage.identity.system import SystemDevices
 from enforcer.storage.usage.scan import Usage
 from tools.rig.disks import LabDisks
-from tools.rig.leases import ignore, lab_leases, no_bystanders
+from tools.rig.leases import ignore, lab_leases, no_bystanders, no_outdated_stacks
 from tools.rig.machine import Machine, naa, page, page83
 from tools.rig.tables import DictTables
 
@@ -67,7 +67,7 @@ class Host:
             deadline=False,
             run_dir=None,
             alone=False,
-            outdated=None,
+            outdated=no_outdated_stacks(),
         )
         luns = ReservedLuns((), self.machine.root, ME.boot_id)
         reservations = Reservations(

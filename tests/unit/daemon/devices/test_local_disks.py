@@ -19,6 +19,7 @@ from enforcer.model.disks.resource import Device, DevNum, ResourceId
 from enforcer.policy import parse
 from enforcer.policy.engine import Facts, guards
 from tools.rig.disks import Does, LabDisks
+from tools.rig.leases import no_outdated_stacks
 from tools.rig.mapper import Linear
 from tools.rig.tables import DictTables
 
@@ -44,7 +45,7 @@ class Node:
         self.disks = LabDisks(root)
         self.tables = DictTables()
         self.catalogue = Catalogue()
-        self.table = GuardTable(self.tables, CurrentPolicy(self.policy), deadline=False, outdated=None)
+        self.table = GuardTable(self.tables, CurrentPolicy(self.policy), deadline=False, outdated=no_outdated_stacks())
         self.local = LocalDisks(self.table, self.catalogue, self.tables, self.disks)
 
     def add(self, device: Device, content: dict[int, bytes] = EXT4, seen_by: frozenset[str] = frozenset()) -> None:

@@ -24,6 +24,7 @@ from enforcer.policy.rules import Policy
 from enforcer.storage.dmtable import DmTable
 from enforcer.storage.identity.resolve import Identities
 from enforcer.storage.identity.system import SWAP, SystemDevices
+from tools.rig.leases import no_outdated_stacks
 from tools.rig.tables import DictTable, DictTables
 
 LUNS = ("wwn-a", "wwn-b")
@@ -62,7 +63,7 @@ def devices(
         deadline=deadline,
         run_dir=run_dir,
         alone=False,
-        outdated=None,
+        outdated=no_outdated_stacks(),
     )
 
 

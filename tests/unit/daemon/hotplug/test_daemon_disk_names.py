@@ -26,6 +26,7 @@ from enforcer.storage.identity.given_names import find_names
 from enforcer.storage.identity.resolve import Identities
 from enforcer.storage.identity.system import SystemDevices
 from tools.rig.disks import Does, LabDisks
+from tools.rig.leases import no_outdated_stacks
 from tools.rig.machine import Machine
 from tools.rig.tables import DictTables
 
@@ -87,9 +88,9 @@ class Node:
             deadline=False,
             run_dir=None,
             alone=False,
-            outdated=None,
+            outdated=no_outdated_stacks(),
         )
-        self.naming = DiskNaming(self.devices, self.names)
+        self.naming = DiskNaming(self.devices.scanner, self.names)
 
     def format(self, dev: DevNum) -> None:
         self.disks.write(dev, 1024 + 0x38, b"\x53\xef")
@@ -140,7 +141,7 @@ def test_a_disk_that_hangs_is_refused_and_holds_up_neither_the_loop_nor_other_di
 def test_without_names_there_is_nothing_to_read(machine: Machine) -> None:
     disks = LabDisks(machine.root)
     assert find_names({}, disks, "n1") is None
-    run(DiskNaming(Node(machine).devices, None).run())  # ends at once
+    run(DiskNaming(Node(machine).devices.scanner, None).run())  # ends at once
     assert not disks.done
 
 

@@ -70,7 +70,7 @@ class Kernel:
             namespaces=stage.namespaces,
             compared_disks=stage,
         )
-        judge = AnswerInTime(stages, nothing, policy, devices.catalogue, "etcd")
+        judge = AnswerInTime(stages, nothing, policy, devices, "etcd")
         tables: Any = SimpleNamespace(asks=self.table)
         leases: Any = SimpleNamespace(taking=SimpleNamespace(permit_over=self.over.append))
         recorder: Any = SimpleNamespace(noticed=self.began_to_read.append, verdict=self.record)

@@ -26,7 +26,7 @@ def reads_of_all_uses(root: Path, count: int) -> int:
 
     devices = SimpleNamespace(known={}, catalogue=SimpleNamespace(on_lun=on_lun, beside_volumes=on_lun))
     uses, disks = SimpleNamespace(writers=writers, writing=lambda _: (1,)), Disks(root)
-    raw_users = RawUsers(devices, disks, root, writers, print, lambda _, device: cut.append(device))
+    raw_users = RawUsers(devices.catalogue, disks, root, writers, print, lambda _, device: cut.append(device))
     stopper = UseStopper(devices, uses, disks, raw_users, lambda *_: None, print)
     assert asyncio.run(stopper.stop(lost, (), "a lease was taken over")) == []
     assert len(cut) == count

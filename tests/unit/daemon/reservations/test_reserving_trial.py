@@ -202,7 +202,9 @@ def array(node):
 
 
 def verb(node, store=None):
-    return TrialVerb(node.devices, node.leases.idle, node.reservations(), store or node.store, lambda *_: None)
+    return TrialVerb(
+        node.devices.catalogue, node.leases.idle, node.reservations(), store or node.store, lambda *_: None
+    )
 
 
 @story

@@ -32,7 +32,7 @@ def used_elsewhere(group, *some):
     node, store = group.node, group.store
     uses = tuple(UnleasedUse(resource(number), system=False).entry() for number in some)
     store.seen = NodeRecord(ME, "digest", (LUN.lun,), live=True), NodeRecord(OTHER, "digest", uses, live=False)
-    peers = PeerUses(store, ME, node.devices)
+    peers = PeerUses(store, ME, node.devices.other_nodes)
     peers.learn(store.seen, boot_ns())
     cluster = RememberedCluster(store, ME, lambda: None)
     node.leases.taking._checks = GrantChecks(peers, cluster, node.leases.uses, StoreState(adopted=True), ignore_async)
