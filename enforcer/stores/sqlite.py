@@ -41,7 +41,8 @@ from enforcer.model.lease import (
 from enforcer.model.request_clock import wait_s
 from enforcer.stores import terms
 from enforcer.stores.claims import Witness, check_fence, judge, refusal
-from enforcer.stores.retiring import check_retire
+from enforcer.stores.interface import CanBeFull
+from enforcer.stores.retiring import Retires, check_retire
 from enforcer.util.errors import EnforcerError, Hint, LeaseLost, StoreFull, StoreUnavailable
 
 T = TypeVar("T")
@@ -95,7 +96,7 @@ TROUBLE = {
 }
 
 
-class SqliteStore:
+class SqliteStore(Retires, CanBeFull):
     """The LeaseStore in a file. ``multi_attached`` tells whether another node sees a LUN too: then it is refused.
 
     The daemon leaves it out, because ``Leases`` asks the same question before it asks the store.

@@ -33,6 +33,7 @@ from enforcer.linux.files import atomic_file, file_lock
 from enforcer.settings import membership
 from enforcer.stores.etcd.connection.api import (
     Etcd,
+    KnowsThePast,
     get,
     get_written,
     if_modified_at,
@@ -60,7 +61,7 @@ _TO_MOVE = "to move to a new etcd, replace its members one by one, or drain all 
 log = logging.getLogger(__name__)
 
 
-class SameCluster:
+class SameCluster(KnowsThePast):
     """A Caller that lets no answer of another etcd cluster through. Daemon and keeper each have one, and one file."""
 
     def __init__(

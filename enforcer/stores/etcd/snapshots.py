@@ -19,7 +19,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from itertools import chain, zip_longest
-from typing import Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 from urllib.parse import unquote
 
 from enforcer.model.deadlines import SECOND_NS, Deadlines
@@ -28,7 +28,7 @@ from enforcer.model.disks.resource import Mode, ResourceId
 from enforcer.model.lease import UNREADABLE, Claim, HeldLease, Holder, Lease, NodeRecord
 from enforcer.model.lease_names import is_name
 from enforcer.stores.attendance import Attendance
-from enforcer.stores.board import DoubleUse
+from enforcer.stores.board import DoubleUse, TellsUses
 from enforcer.stores.claims import Absences, Witness
 from enforcer.stores.etcd.board import read as read_uses
 from enforcer.stores.etcd.board import uses
@@ -129,6 +129,10 @@ class Overview:
             damaged = lost or self.damaged.get(holder.node, "")
             found.append(NodeRecord(holder, policy, luns, holder in live, damaged, luns_unknown=bool(lost)))
         return tuple(found)
+
+
+if TYPE_CHECKING:  # as a base class, it would give the field ``uses`` an empty default
+    _: type[TellsUses] = Overview
 
 
 class Snapshots:

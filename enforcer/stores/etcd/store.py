@@ -59,6 +59,8 @@ from enforcer.model.lease import (
 )
 from enforcer.model.request_clock import wait_s
 from enforcer.node.session import NO_SESSION, SessionFacts
+from enforcer.stores.attendance import Attended
+from enforcer.stores.board import HasBoard
 from enforcer.stores.claims import (
     Ruling,
     by_resource,
@@ -104,7 +106,11 @@ from enforcer.stores.etcd.rosters import EtcdRosters
 from enforcer.stores.etcd.same_cluster import SameCluster
 from enforcer.stores.etcd.seen_record import SeenRecord
 from enforcer.stores.etcd.snapshots import Overview, Snapshot, Snapshots
-from enforcer.stores.retiring import check_retire
+from enforcer.stores.interface import CanBeFull, Joins, KeepsCleanReleases, TellsAtOnce, TellsStarts
+from enforcer.stores.mount_board import HasMountBoard
+from enforcer.stores.rebuilding import HasRebuilder
+from enforcer.stores.retiring import Retires, check_retire
+from enforcer.stores.rosters import HasRosters
 from enforcer.stores.sure_tokens import SureTokens
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError, LeaseLost, SessionEnded, SessionMissing, StoreUnavailable
@@ -115,7 +121,19 @@ _FEW_LUNS = 20  # each takes three compares, and nested writes leave room for 78
 CALL_S = 3.0  # budget of calls that bring none of their own
 
 
-class EtcdStore:
+class EtcdStore(
+    Attended,
+    CanBeFull,
+    HasBoard,
+    HasMountBoard,
+    HasRebuilder,
+    HasRosters,
+    Joins,
+    KeepsCleanReleases,
+    Retires,
+    TellsAtOnce,
+    TellsStarts,
+):
     """The LeaseStore on etcd. ``session`` tells the keeper's session, or None while there is none."""
 
     name = "etcd"

@@ -38,7 +38,8 @@ from enforcer.stores.external.peer import Peer
 from enforcer.stores.external.protocol import Grant, Nonsense, StoreState
 from enforcer.stores.external.retired import RetiredNodes, without_retired
 from enforcer.stores.highest_tokens import HighestTokens
-from enforcer.stores.retiring import check_retire
+from enforcer.stores.interface import HearsOfUses
+from enforcer.stores.retiring import Retires, check_retire
 from enforcer.stores.sure_tokens import SureTokens
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError, LeaseLost, StoreUnavailable
@@ -56,7 +57,7 @@ Body = Mapping[str, Any]
 Wanted = Mapping[ResourceId, Claim]
 
 
-class ExternalStore:
+class ExternalStore(HearsOfUses, Retires):
     """The LeaseStore at a peer: ``command`` is started, ``path`` is the socket of one that runs."""
 
     name = "external"

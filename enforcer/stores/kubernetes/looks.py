@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from enforcer.model.disks.volumes import WISHES, is_volume
 from enforcer.model.lease import UNREADABLE, HeldLease, Holder, Lease, Liveness, NodeRecord
 from enforcer.model.lease_names import is_name
-from enforcer.stores.board import DoubleUse
+from enforcer.stores.board import DoubleUse, TellsUses
 from enforcer.stores.claims import Witness, may_take_over
 from enforcer.stores.kubernetes.nodes.neighbours import Neighbours
 from enforcer.stores.kubernetes.nodes.standing import is_deposed
@@ -23,13 +23,14 @@ from enforcer.stores.kubernetes.objects import texts
 from enforcer.stores.kubernetes.own_leases import OwnLeases
 from enforcer.stores.kubernetes.parts import Parts
 from enforcer.stores.kubernetes.records import NodeDisk, NodeSession, StoreState, oldest, place
+from enforcer.stores.retired_names import _TellsRetired
 from enforcer.util.clock import boot_ns
 
 SWEEP_S = 30.0
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class Look(TellsUses):
     """See Telling and TellsUses."""
 
     held: tuple[HeldLease, ...]
@@ -51,7 +52,7 @@ class Look:
 
 
 @dataclass(frozen=True, slots=True)
-class _WholeLook(Look):
+class _WholeLook(Look, _TellsRetired):
     """It tells the other names of retired nodes too: see ``stores/retired_names.py``."""
 
     sessions: Sequence[NodeSession]

@@ -14,8 +14,17 @@ from enforcer.model.deadlines import Deadlines
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import UNHEARD, Claim, Denied, Granted, HeldLease, Holder, Lease, NodeRecord, Standing
 from enforcer.node.session import SessionFacts
-from enforcer.stores.board import DoubleUse
+from enforcer.stores.board import DoubleUse, HasBoard
 from enforcer.stores.claims import check_fence, fence_command
+from enforcer.stores.interface import (
+    FindsUses,
+    ForgetsGrants,
+    Joins,
+    KeepsCleanReleases,
+    TellsAbsences,
+    TellsAtOnce,
+    TellsNearby,
+)
 from enforcer.stores.kubernetes.connection.api import LOOK, WEBHOOK, Api
 from enforcer.stores.kubernetes.disk_leases import DiskLeases
 from enforcer.stores.kubernetes.grants import Grants
@@ -34,11 +43,23 @@ from enforcer.stores.kubernetes.parts import Parts
 from enforcer.stores.kubernetes.rebuild import KubernetesRebuild
 from enforcer.stores.kubernetes.records import NodeDisk, NodeSession, place
 from enforcer.stores.kubernetes.sessions import Sessions
-from enforcer.stores.retiring import check_retire
+from enforcer.stores.rebuilding import HasRebuilder
+from enforcer.stores.retiring import Retires, check_retire
 from enforcer.util.errors import EnforcerError, NodeLive
 
 
-class KubernetesStore:
+class KubernetesStore(
+    FindsUses,
+    ForgetsGrants,
+    HasBoard,
+    HasRebuilder,
+    Joins,
+    KeepsCleanReleases,
+    Retires,
+    TellsAbsences,
+    TellsAtOnce,
+    TellsNearby,
+):
     """The LeaseStore on Kubernetes. ``session()`` tells the keeper's session, and ``run_dir`` holds its mark."""
 
     name = "kubernetes"

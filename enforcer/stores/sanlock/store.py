@@ -40,6 +40,7 @@ from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, H
 from enforcer.model.lease_names import is_name
 from enforcer.model.request_clock import wait_s
 from enforcer.stores import state_room
+from enforcer.stores.attendance import Attended
 from enforcer.stores.claims import (
     Witness,
     check_fence,
@@ -55,7 +56,9 @@ from enforcer.stores.claims import (
 )
 from enforcer.stores.etcd.records import utc_now
 from enforcer.stores.highest_tokens import HighestTokens
-from enforcer.stores.retiring import check_retire
+from enforcer.stores.interface import HasPaths, KeepsCleanReleases
+from enforcer.stores.retiring import Retires, check_retire
+from enforcer.stores.rosters import HasRosters
 from enforcer.stores.sanlock import records as sanlock_records
 from enforcer.stores.sanlock import states as node_states
 from enforcer.stores.sanlock.area import Image, WrongLeader
@@ -80,7 +83,7 @@ HOSTS_S = 0.5  # for the daemon's word on which hosts are dead; without it nobod
 GIVE_BACK_S = 1.0
 
 
-class SanlockStore:
+class SanlockStore(Attended, HasPaths, HasRosters, KeepsCleanReleases, Retires):
     """The LeaseStore on ``space``; ``socket`` is the daemon's."""
 
     name = "sanlock"
