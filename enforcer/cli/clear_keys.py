@@ -35,7 +35,7 @@ class ClearKeys:
         nodes: Collection[str],
         client: Client,
         output: Output,
-        record: Callable[[str, Mapping[str, object]], None] = lambda *_: None,
+        record: Callable[[str, Mapping[str, object]], None],
     ) -> None:
         self._record = record
         self._leftovers = leftovers

@@ -23,9 +23,7 @@ _NEVER = 1 << 30
 class Service:
     """``run()`` returns when ``stop()`` was called; the gate stays in force if it is pinned."""
 
-    def __init__(
-        self, start: Start, gate: AbstractAsyncContextManager[Gate], ready: Callable[[], None] = lambda: None
-    ) -> None:
+    def __init__(self, start: Start, gate: AbstractAsyncContextManager[Gate], ready: Callable[[], None]) -> None:
         self._start, self._gate, self._ready = start, gate, ready
         self._tasks = Tasks()
         self._parts: Parts | None = None

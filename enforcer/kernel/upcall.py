@@ -47,7 +47,7 @@ log = logging.getLogger(__name__)
 class UpcallServer:
     """Serves the upcall mount in the directory ``where``, from :meth:`start` to :meth:`close`."""
 
-    def __init__(self, where: Path, must_wait: Callable[[int], bool] = lambda _tid: False) -> None:
+    def __init__(self, where: Path, must_wait: Callable[[int], bool]) -> None:
         """``must_wait(tid)`` tells whether an interrupted caller is to go on waiting."""
         self._must_wait = must_wait
         self._where, self._mount = where, where / SERVED

@@ -97,22 +97,16 @@ TROUBLE = {
 
 
 class SqliteStore(Retires, CanBeFull):
-    """The LeaseStore in a file. ``multi_attached`` tells whether another node sees a LUN too: then it is refused.
-
-    The daemon leaves it out, because ``Leases`` asks the same question before it asks the store.
-    """
+    """The LeaseStore in a file. It cannot know whether another node sees a LUN too, so its caller checks that."""
 
     name = "sqlite"
 
-    def __init__(
-        self, holder: Holder, path: Path, *, multi_attached: Callable[[str], bool] = lambda _lun: False
-    ) -> None:
+    def __init__(self, holder: Holder, path: Path) -> None:
         self.ttl_s: float | None = None
         self.gone_after_s = 0.0  # nobody renews here
         # Another machine never writes to this file, so every earlier boot in it is over here.
         self.holder = replace(holder, after=None)
         self.path = path
-        self._multi_attached = multi_attached
         self._told: dict[ResourceId, int] = {}  # tokens that this process handed out
         self._db: sqlite3.Connection | None = None
         self._closed = False
@@ -144,13 +138,6 @@ class SqliteStore(Retires, CanBeFull):
     async def acquire(self, claims: frozenset[Claim], facts: Mapping[str, str], *, budget_s: float) -> Granted | Denied:
         if not claims:
             return Denied(Standing.UNKNOWN, "nothing was asked for")
-        if any(self._multi_attached(lun) for lun in sorted({claim.resource.lun for claim in claims})):
-            return Denied(
-                Standing.UNKNOWN,
-                "no lease store for a multi-attached device",
-                remedy='configure [store] kind = "etcd"',
-                needs_shared_store=True,
-            )
         try:
             answer = await self._write(lambda db: self._acquire(db, claims, facts), budget_s)
         except EnforcerError as error:

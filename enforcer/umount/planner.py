@@ -15,7 +15,8 @@ from enforcer.storage.mounts import Mount
 from enforcer.umount import guests, never, places, unit_facts
 from enforcer.umount.guests import Guest
 from enforcer.umount.plan import Plan, Resource, Step, Stop, shown
-from enforcer.umount.units import USES, Stops, Unit, mount_unit
+from enforcer.umount.unit_facts import Unit
+from enforcer.umount.units import USES, Stops, mount_unit
 from enforcer.umount.users import answer as answers
 from enforcer.umount.users import kernel_uses, managers
 from enforcer.umount.users.answer import Answer, OwnerUse

@@ -30,14 +30,12 @@ class _Reason(StrEnum):
 
 USES: str = _Reason.USES
 
-Unit = unit_facts.Unit
-
 
 @dataclass(slots=True)
 class Stops:
     """Collects units that have to stop, with the reason for each."""
 
-    units: Mapping[str, Unit]
+    units: Mapping[str, unit_facts.Unit]
     why_not: Callable[[str], str]  # why a unit is never stopped, or ""
     gone: Collection[str] = ()  # units that end without systemd being asked
     mounted: Collection[str] = ()  # units of all other mounts

@@ -23,6 +23,7 @@ from enforcer.daemon.devices.volume_groups import group_of
 from enforcer.model.disks.resource import DevNum, ResourceId, UseKind
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.util.errors import StoreUnavailable
+from tools.rig.pacemaker import pacemaker_view
 
 WAIT_S = 20.0  # so long the gate lets a caller wait
 
@@ -60,7 +61,7 @@ async def everything(view: PacemakerView, use: Use) -> None:
 
 
 async def main(verb: str, devices: str, options: dict[str, str]) -> int:
-    view = PacemakerView(
+    view = pacemaker_view(
         locate,
         lease_store=options.get("store", "yes") == "yes",
         changed=lambda quorate: say(pushed=quorate),

@@ -15,7 +15,6 @@ import sys
 import uuid
 from pathlib import Path
 
-from enforcer.cluster.pacemaker.pacemaker import PacemakerView
 from enforcer.daemon.fencing.manager_fencings import ManagerFencings
 from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Denied, Granted, Holder
@@ -23,6 +22,7 @@ from enforcer.stores.etcd.connection.client import EtcdClient
 from enforcer.stores.etcd.session import EtcdSession
 from enforcer.stores.etcd.store import EtcdStore
 from enforcer.util.errors import EnforcerError, StoreUnavailable
+from tools.rig.pacemaker import pacemaker_view
 
 TTL_S = 10
 CLUSTER = "lab"
@@ -60,7 +60,7 @@ async def want(url: str, lun: str, signal_file: str = "/") -> None:
     session = EtcdSession(client, CLUSTER, me, ttl_s=TTL_S)
     await opened(session)
     store = EtcdStore(client, CLUSTER, me, session=lambda: session.facts, ttl_s=TTL_S)
-    view = PacemakerView(lambda path: None, lease_store=True, power_agents=["fence_lab"])
+    view = pacemaker_view(lambda path: None, lease_store=True, power_agents=["fence_lab"])
     fencings = ManagerFencings(
         view, store, me.node, lambda *_: None, with_facts=lambda *_: None, users=tuple, shared_store=True
     )

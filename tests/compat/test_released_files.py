@@ -339,7 +339,7 @@ def test_the_sqlite_store_goes_on_with_its_leases(version: Version, tmp_path: Pa
     before = version.answers["records"]["sqlite"]
 
     async def scenario() -> None:
-        store = SqliteStore(Holder("node-1", "boot-of-node-1", "s2"), path, multi_attached=lambda _lun: False)
+        store = SqliteStore(Holder("node-1", "boot-of-node-1", "s2"), path)
         await store.open()
         assert still(await version.program.records(store), before) == before
         held = await store.adopt()

@@ -9,6 +9,7 @@ import os
 import shutil
 import sys
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import lab_node
@@ -21,7 +22,7 @@ from enforcer.daemon.devices.guard.passive_maps import PassiveMaps
 from enforcer.daemon.kubernetes.driver_maps import DriverMaps
 from enforcer.daemon.kubernetes.pod_stage import PodStage
 from enforcer.daemon.kubernetes.shared_writers import SharedWriters
-from enforcer.daemon.requests.judge import PodStages
+from enforcer.daemon.requests.judge import NO_PODS
 from enforcer.daemon.requests.stages import resolver
 from enforcer.daemon.usage.lent_flags import LentFlags
 from enforcer.storage.usage import kubelet_mounts
@@ -63,7 +64,10 @@ class BlockNode:
         self.writers = SharedWriters(self.pods, store.questions, node.devices.catalogue, node.leases, node.disks)
         passive = PassiveMaps(node.devices, node.current, node.disks)
         maps = DriverMaps(self.pods, passive, node.devices, node.leases, node.disks)
-        self.court = Court(node, pods=PodStages(stage.recognise, stage.share, join=self.writers.join, load=maps.load))
+        self.court = Court(
+            node,
+            pods=replace(NO_PODS, recognise=stage.recognise, share=stage.share, join=self.writers.join, load=maps.load),
+        )
 
     def write(self, path, content):
         (file := self.node.sysfs / path).parent.mkdir(parents=True, exist_ok=True)

@@ -200,7 +200,7 @@ class Cluster:
     ) -> Node:
         holder = Holder(name, boot or f"boot-of-{name}", session, after)
         if self.kind == "sqlite":
-            node = Node(holder, SqliteStore(holder, Path(self.where), multi_attached=lambda _lun: False))
+            node = Node(holder, SqliteStore(holder, Path(self.where)))
         elif self.kind == "external":
             node = Node(holder, external(holder, Path(self.where), self.schema, former_names))
         elif self.kind == "kubernetes":

@@ -37,8 +37,10 @@ async def answers(node: Node, place: Path, state: StoreState) -> dict[str, Any]:
     own = OwnDevices(machine.devices, machine.leases, machine.tables, idle, node.holder.node)
     with contextlib.closing(Looking(node.holder.node, machine.disks)) as looking:
         who, layers, mounts = await asyncio.gather(
-            Who(node.holder, own, node.store, NoCluster(), idle, state=state).answer({}),
-            LayersVerb(own, node.store, NoCluster(), idle, looking).answer({"devices": [str(lab_node.SECOND)]}),
+            Who(node.holder, own, node.store, NoCluster(), idle, state=state, unasked=None, places=None).answer({}),
+            LayersVerb(own, node.store, NoCluster(), idle, looking, places=None).answer(
+                {"devices": [str(lab_node.SECOND)]}
+            ),
             ClusterMounts(node.holder, node.store, idle, state).answer({}),
         )
     return {"who": who, "layers": layers, "cluster-mounts": mounts, "status": {"node": node.holder.node}}

@@ -28,7 +28,7 @@ def daemon(file: str) -> None:
     chosen = settings.load(Path(file))
     gate, run_dir = FakeGate(), Path(chosen.paths.run_dir)
     gate.tables.deadline = Deadlines(run_dir)  # type: ignore[assignment]  # stands in for the kernel's table
-    service = Service(Start(chosen, pinned=False, root=run_dir.parent / "root"), gate.in_force())
+    service = Service(Start(chosen, pinned=False, root=run_dir.parent / "root"), gate.in_force(), ready=lambda: None)
 
     async def run() -> None:
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, service.stop)

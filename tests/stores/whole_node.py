@@ -45,7 +45,9 @@ class WholeNode:
         self._gate = AskingGate()
         self._gate.tables.deadline = Deadlines(place / "run")
         root = place / "root"
-        self._service = Service(Start(self._settings, root=root, disks=Disks(root)), self._gate.in_force())
+        self._service = Service(
+            Start(self._settings, root=root, disks=Disks(root)), self._gate.in_force(), ready=lambda: None
+        )
         self._keeper = asyncio.create_task(duties.Keeper(self._settings).run())
         self._daemon = asyncio.create_task(self._service.run())
 

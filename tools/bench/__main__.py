@@ -102,9 +102,7 @@ def _upcall(seconds: float) -> Result:
 
 def _leases(seconds: float) -> Iterator[Result]:
     async def all_of(place: Path) -> list[Result]:
-        store = SqliteStore(
-            Holder("node-1", "boot", "session"), place / "leases.sqlite", multi_attached=lambda _lun: False
-        )
+        store = SqliteStore(Holder("node-1", "boot", "session"), place / "leases.sqlite")
         await store.open()
         results = []
         for size in (1, 8):

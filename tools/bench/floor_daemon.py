@@ -182,7 +182,11 @@ async def serve(node: str, urls: list[str]) -> None:
     """Until SIGTERM. Prints ``ready`` when the gate is answered."""
     stop, attached = asyncio.Event(), program.load(program.object_path(), PINS)
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
-    tables, upcall, etcd = Tables(attached.maps), UpcallServer(RUN / abi.UPCALL), Etcd(EtcdClient(urls))
+    tables, upcall, etcd = (
+        Tables(attached.maps),
+        UpcallServer(RUN / abi.UPCALL, must_wait=lambda _tid: False),
+        Etcd(EtcdClient(urls)),
+    )
     floor, events = Floor(node, tables, upcall, etcd, DiskAccess()), EventStream(attached.maps["events"])
     with ExitStack() as stack:
         stack.callback(upcall.close)

@@ -47,7 +47,7 @@ async def daemon(etcd: Etcd) -> None:
     from enforcer.kernel.upcall import UpcallServer
 
     program.load(program.object_path(), PINS)
-    upcall = UpcallServer(RUN / abi.UPCALL)
+    upcall = UpcallServer(RUN / abi.UPCALL, must_wait=lambda _tid: False)
     try:
         await upcall.start(lambda _tid, _unique: None, lambda _unique: None, lambda: None)
         await etcd.read([get(SESSION)], budget_s=BUDGET_S)

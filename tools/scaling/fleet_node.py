@@ -6,6 +6,7 @@ It has no kernel and no disks, and no processes of its own, so a thousand of the
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
@@ -20,6 +21,7 @@ from enforcer.daemon.leases.conflicts import Conflicts
 from enforcer.daemon.leases.lease_client import LeaseClient
 from enforcer.daemon.leases.leases import Leases
 from enforcer.daemon.leases.store_state import StoreState
+from enforcer.daemon.leases.unleased_writers import UnleasedWriters
 from enforcer.daemon.reconcile.covered_uses import CoveredUses
 from enforcer.daemon.reconcile.neighbours import Neighbours
 from enforcer.daemon.reconcile.reconcile import Reconciler
@@ -127,9 +129,26 @@ def daemon_of(member: Node, site: Site, mode: RuleMode = RuleMode.ENFORCE, *, ha
     )
     uncounted = UncountedUses(devices, uses, disks)
     conflicts = Conflicts(member.store.board(), devices.entries, member.holder, lambda *_: None, in_handovers=dict)
-    covered = CoveredUses(devices, leases, Consent(NoCluster(), leases), conflicts, lambda *_: None)
+    covered = CoveredUses(
+        devices,
+        leases,
+        Consent(NoCluster(), leases, lvm_programs=()),
+        conflicts,
+        lambda *_: None,
+        pools=None,
+        writers=UnleasedWriters(devices, uncounted, disks),
+    )
     coverage = Coverage(devices, policy, knows_all=isinstance(member.store, EtcdStore))
-    report = Report(member.holder, policy, coverage, lambda: {"enforcing": True, "mode": "enforce"}, tuple, "")
+    report = Report(
+        member.holder,
+        policy,
+        coverage,
+        lambda: {"enforcing": True, "mode": "enforce"},
+        tuple,
+        "",
+        warnings=list,
+        agents=(),
+    )
     neighbours = Neighbours(
         member.store,
         devices,
@@ -139,6 +158,27 @@ def daemon_of(member: Node, site: Site, mode: RuleMode = RuleMode.ENFORCE, *, ha
         cache=site.root / f"seen-{member.holder.node}.json",
         manager_name=str,
         report=report if has_state else None,
+        old_maps=frozenset,
+        homes=frozenset,
+        kept=None,
+        former=None,
+        initiators=None,
+        mark_names=None,
+        own_uses=None,
+        peer_uses=None,
+        claimant=None,
+        comparer=None,
     )
-    reconciler = Reconciler(devices, leases, neighbours, uncounted, covered, state)
+    reconciler = Reconciler(
+        devices,
+        leases,
+        neighbours,
+        uncounted,
+        covered,
+        state,
+        on_look=(),
+        on_leases=(),
+        report=None,
+        pause=asyncio.sleep,
+    )
     return Daemon(reconciler, state, devices, leases)

@@ -49,7 +49,7 @@ class Pacemaker:
         from enforcer.cluster.pacemaker.corosync import Corosync
 
         async def ask() -> Votes:
-            corosync = Corosync()
+            corosync = Corosync(changed=lambda quorate: None)
             try:
                 return await corosync.votes()
             finally:

@@ -136,7 +136,7 @@ class _Libraries:
 class Corosync:
     """Asks corosync; one loop uses it. ``changed`` is called in the loop at each push, with the news: quorate?"""
 
-    def __init__(self, changed: Callable[[bool], None] = lambda quorate: None) -> None:
+    def __init__(self, changed: Callable[[bool], None]) -> None:
         self._changed = changed
         self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._thread: threading.Thread | None = None

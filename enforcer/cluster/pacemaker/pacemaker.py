@@ -55,10 +55,6 @@ CONFIGURATION = ("cibadmin", "--query", "--scope", "configuration")
 Look = tuple[Votes, ClusterState, Configuration, FenceDevices]
 
 
-async def _no_group(_dev: DevNum) -> str:
-    return ""
-
-
 class PacemakerView:
     """Reads; changes nothing. Used on one loop."""
 
@@ -69,12 +65,12 @@ class PacemakerView:
         locate: Callable[[str], Site | None],
         *,
         lease_store: bool,
-        changed: Callable[[bool], None] = lambda quorate: None,
-        group_of: Callable[[DevNum], Awaitable[str]] = _no_group,
-        power_agents: Iterable[str] = (),
-        active_groups: Callable[[], frozenset[str]] = frozenset,
-        configured: Callable[[tuple[Managed, ...]], None] = lambda _: None,
-        named: Callable[[str, str], None] = lambda *_: None,
+        changed: Callable[[bool], None],
+        group_of: Callable[[DevNum], Awaitable[str]],
+        power_agents: Iterable[str],
+        active_groups: Callable[[], frozenset[str]],
+        configured: Callable[[tuple[Managed, ...]], None],
+        named: Callable[[str, str], None],
     ) -> None:
         """``locate``: what a device path means here now, called in a thread; ``changed``: quorate, as it is pushed;
         ``group_of``: the LVM volume group that a disk belongs to, or "", raises OSError; ``power_agents``: fence agents

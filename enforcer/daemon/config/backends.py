@@ -59,7 +59,7 @@ def make_access(settings: Settings) -> EtcdAccess | Api | None:
 class Guarantees:
     """What a new lease may promise. A store that wants to know is made before the promises are."""
 
-    def __init__(self, sources: Callable[[], tuple[Promises, OfName]] | None = None) -> None:
+    def __init__(self, sources: Callable[[], tuple[Promises, OfName]] | None) -> None:
         """``sources()`` is called at each grant. It returns the promises, and what the lease of a name may promise."""
         self._sources = sources
 
@@ -143,9 +143,9 @@ def make_view(
     settings: Settings,
     resolve: Callable[[DevNum], Device],
     notice: Callable[[str, str, Mapping[str, object]], None],
-    disks: DiskAccess | None = None,
-    configured: Callable[[Sequence[Managed]], None] = lambda _: None,
-    named: Callable[[str, str], None] = lambda *_: None,
+    disks: DiskAccess | None,
+    configured: Callable[[Sequence[Managed]], None],
+    named: Callable[[str, str], None],
 ) -> ClusterView:
     """The cluster manager. ``resolve``: what a device is now; ``notice`` tells of its quorum.
 

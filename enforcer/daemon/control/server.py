@@ -65,14 +65,14 @@ class Control:
         acting: Mapping[str, Verb],
         audit: AuditLog,
         group: int | None,
-        news: News | None = None,
-        for_peer: Mapping[str, PeerVerb] | None = None,
-        notice: Notice | None = None,
+        news: News | None,
+        for_peer: Mapping[str, PeerVerb],
+        notice: Notice | None,
     ) -> None:
         self._notice = notice
         self._path, self._audit, self._group = path, audit, group
         self._reading, self._acting = {"hello": self._hello, **reading}, acting
-        self.for_peer = dict(for_peer or {})  # for root alone, and they want to know who asks
+        self.for_peer = dict(for_peer)  # for root alone, and they want to know who asks
         self._news = news
         self._server: asyncio.Server | None = None
         self._peers = 0

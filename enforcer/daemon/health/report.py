@@ -50,8 +50,8 @@ class Report:
         sections: Callable[[], Answer],
         accept: Callable[[], Sequence[str]],
         cluster: str,
-        warnings: Callable[[], list[Finding]] = list,
-        agents: Collection[str] = (),
+        warnings: Callable[[], list[Finding]],
+        agents: Collection[str],
     ) -> None:
         self._agents = agents
         self.silences = Silences()

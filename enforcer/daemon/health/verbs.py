@@ -43,8 +43,8 @@ class HealthVerbs:
         accept: Callable[[], Sequence[str]],
         status: Verb,
         reload: Verb,
-        blockers: _Blockers | None = None,
-        places: _Places | None = None,
+        blockers: _Blockers,
+        places: _Places,
     ) -> None:
         self._blockers, self._places = blockers, places
         self._report = report
@@ -54,7 +54,7 @@ class HealthVerbs:
         self._reload = reload
 
     async def status(self, request: Mapping[str, object]) -> Answer:
-        told, blockers = await asyncio.gather(self._status(request), self._find_blockers())
+        told, blockers = await asyncio.gather(self._status(request), self._blockers())
         if blockers or told.get("stranded"):
             told = stranded.with_blockers(told, blockers, await self._fenced(told))
         found = await self._report.findings(told)
@@ -67,9 +67,6 @@ class HealthVerbs:
                 async with asyncio.timeout(_FENCES_S):
                     return await self._store.fences()
         return ()
-
-    async def _find_blockers(self) -> Sequence[HeldLease]:
-        return await self._blockers() if self._blockers else ()
 
     async def reload(self, request: Mapping[str, object]) -> Answer:
         """Add the findings that a policy can cause, and those of settings that it has not applied."""
@@ -87,7 +84,7 @@ class HealthVerbs:
         try:
             now = await look(self._store)
             found, leases = await now.nodes(), await now.leases()
-            leases = await self._places(leases) if self._places else leases
+            leases = await self._places(leases)
             records = await self._store.as_peers(found) if isinstance(self._store, TellsAbsences) else found
             mine = [each for each in mine if each.code not in _OF_THE_LOOK]
         except EnforcerError as error:
@@ -95,7 +92,7 @@ class HealthVerbs:
         silences = self._report.silences
         session_s = 0 if self._store.name == "external" else self._store.gone_after_s  # only it knows its time
         heard = partial(silences.last_heard, session_s=session_s)
-        draw = partial(_view, blockers=() if trouble else await self._find_blockers())
+        draw = partial(_view, blockers=() if trouble else await self._blockers())
         view = await asyncio.to_thread(draw, me, mine, records, self._accept(), leases, self._store.name, heard)
         return {"node": me.node, **view, "listening_since": silences.listening_since, "trouble": trouble}
 

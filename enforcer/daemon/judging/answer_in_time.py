@@ -44,7 +44,7 @@ class AnswerInTime:
         policy: CurrentPolicy,
         devices: Catalogue,
         store_name: str,
-        leased: Callable[[Device], bool] = lambda _: False,
+        leased: Callable[[Device], bool],
     ) -> None:
         """``leased`` tells whether this node has the lease of a device."""
         self._judge, self.preparation, self._leased = judge, preparation, leased

@@ -73,9 +73,9 @@ class Reactions:
         store_name: str,
         look_soon: Callable[[DevNum], None],
         *,
-        late: Callable[[int], Verdict | None] = lambda _: None,
-        adopted: Callable[[], bool] = lambda: True,
-        outdated: OutdatedWatch | None = None,
+        late: Callable[[int], Verdict | None],
+        adopted: Callable[[], bool],
+        outdated: OutdatedWatch,
     ) -> None:
         """``look_soon(dev)``: a device has come or changed. ``late(number)``: why a request was left to the kernel.
 
@@ -211,8 +211,8 @@ class Reactions:
 
     def _bar(self, dev: DevNum) -> _Bar | None:
         """Say why the guard admits nothing new on a device, whoever has its lease. A btrfs has a number of its own."""
-        stacks = self._outdated.review() if self._outdated else None
-        btrfs = next((x for x in stacks or () if x.running.superblock == dev), None)
+        stacks = self._outdated.review()
+        btrfs = next((x for x in stacks if x.running.superblock == dev), None)
         known = self._devices.known.get(btrfs.running.devices[0] if btrfs else dev)
         if known is None or not known.guarding.guarded:
             return None

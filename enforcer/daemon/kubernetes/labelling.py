@@ -23,9 +23,7 @@ _RULE = "kubernetes"  # the id in the shipped policy file
 class Labelling:
     """``pinned``: the gate outlives this daemon. With ``boot``, only the Node of that machine is labelled."""
 
-    def __init__(
-        self, api: Api, node: str, policy: CurrentPolicy, *, pinned: bool, boot: OwnBoot | None = None
-    ) -> None:
+    def __init__(self, api: Api, node: str, policy: CurrentPolicy, *, pinned: bool, boot: OwnBoot | None) -> None:
         self._api = api
         self._node = node
         self._policy = policy

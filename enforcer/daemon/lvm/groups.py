@@ -68,7 +68,7 @@ class Groups:
         self,
         devices: Catalogue,
         disks: DiskAccess,
-        are_copies: Callable[[Collection[ResourceId]], bool] = lambda _: False,
+        are_copies: Callable[[Collection[ResourceId]], bool],
     ) -> None:
         """``are_copies`` tells whether a rule calls the LUNs of some resources copies."""
         self._devices, self._disks = devices, disks

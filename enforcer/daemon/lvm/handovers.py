@@ -54,7 +54,7 @@ class Handovers:
         wishes: Wishes,
         disks: DiskAccess,
         *,
-        reserved: Callable[[ResourceId], bool] = lambda _: False,
+        reserved: Callable[[ResourceId], bool],
         managers: GuestManagers | None = None,
     ) -> None:
         """``reserved(resource)``: the storage lets only one node write to it."""

@@ -67,7 +67,7 @@ class OldMaps:
         groups: Groups,
         uses: Uses,
         notice: Callable[[str, str], None],
-        on_groups: Callable[[Iterable[Seen]], None] = lambda _: None,
+        on_groups: Callable[[Iterable[Seen]], None],
     ) -> None:
         """``on_groups`` hears of the groups that a regular look has read."""
         self._on_groups = on_groups

@@ -31,7 +31,7 @@ class VolumeParts:
         leases: Leases,
         maps: VolumeMaps,
         notice: Callable[[str, str], None],
-        on_groups: Callable[[Iterable[Seen]], None] = lambda _: None,
+        on_groups: Callable[[Iterable[Seen]], None],
     ) -> None:
         self.devices, self.leases, self.maps = devices, leases, maps
         self.groups = Groups(devices.catalogue, maps.disks, devices.copies.cover)

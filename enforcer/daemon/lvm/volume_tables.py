@@ -29,7 +29,7 @@ from enforcer.util.replace import replace
 class VolumeTables:
     """For tables with LVM's uuid that lie right on a disk. One that lies only on other maps is a use of these."""
 
-    def __init__(self, parts: VolumeParts, agreement: Agreement, hidden: HiddenParts | None = None) -> None:
+    def __init__(self, parts: VolumeParts, agreement: Agreement, hidden: HiddenParts) -> None:
         self._parts, self._agreement = parts, agreement
         self._hidden = hidden
 
@@ -68,7 +68,7 @@ class VolumeTables:
             return vetoed(request, denied)
         unused = request.permit(Source.POLICY, "a volume needs no lease until it is used")
         table = load.table
-        if first and self._hidden and await self._hidden.must_ask(table.map_name, table.uuid, table.disks, load.coming):
+        if first and await self._hidden.must_ask(table.map_name, table.uuid, table.disks, load.coming):
             load = replace(load, passive=False)
         elif first and not parts.maps.disks.exists(dev):
             if asks:
@@ -89,7 +89,7 @@ class VolumeTables:
     async def _add_disks_of_other_parts(self, request: Request) -> None:
         """In a group that is leased whole, let a part ask for the disks that another node has of its volume."""
         found, disks = request.found, self._parts.maps.disks
-        if self._hidden is None or found.table is None or found.device is None or found.problem:
+        if found.table is None or found.device is None or found.problem:
             return
         below = [device.dev for device in (found.device, *found.others) if device.start is not None]
         try:

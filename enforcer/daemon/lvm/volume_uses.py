@@ -92,12 +92,12 @@ def _unless_old(
 class VolumeUses:
     """Takes the lease of a volume, and compares its map with its group before anybody can write."""
 
-    def __init__(self, me: Holder, parts: VolumeParts, agreement: Agreement, client: LeaseClient | None = None) -> None:
+    def __init__(self, me: Holder, parts: VolumeParts, agreement: Agreement, client: LeaseClient) -> None:
         """``client``: to lease the volumes of a guest's helpers before the guest arrives."""
         self._me, self._parts, self._agreement = me, parts, agreement
         self._wishes = OwnWishes(parts.wishes)
         self._heirs: dict[ResourceId, tuple[int, int]] = {}  # who has taken an offer last, and that offer's token
-        self._helpers = HelperVolumes(client, parts, self._wishes, self._becomes_heir) if client else None
+        self._helpers = HelperVolumes(client, parts, self._wishes, self._becomes_heir)
 
     async def judge(self, request: Request) -> Verdict | None:
         """Other devices go on to the next stage, unless a program opens them: it may be an heir."""
@@ -115,7 +115,7 @@ class VolumeUses:
                 request.want, request.for_process = replace(request.want, handover=handover), True
             goes_soon = partial(self._moves_here, request, {}) if opens else partial(is_leaving, request)
             verdict = await self._agreement.reach(request, _unless_old(goes_soon, device, check))
-            if self._helpers and verdict.effect is Effect.PERMIT and request.want.handover and not is_admitted:
+            if verdict.effect is Effect.PERMIT and request.want.handover and not is_admitted:
                 verdict = await self._helpers.lease(request) or verdict
         except _OldMap as old_map:
             verdict = vetoed(request, old_map.denied)
@@ -133,7 +133,7 @@ class VolumeUses:
     def _is_admitted(self, request: Request, device: Device) -> bool:
         """True if the caller has the device open for writing already, or is the helper for which it was leased."""
         pid = request.entry.tgid
-        if self._helpers and self._helpers.are_for(device, pid):
+        if self._helpers.are_for(device, pid):
             return True
         return pid in self._parts.leases.uses.writers().get(device.dev, ())
 

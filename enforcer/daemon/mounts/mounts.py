@@ -73,8 +73,8 @@ class Mounts:
         memory: MountMemory,
         root: Path,
         *,
-        changed: Callable[[str, GuardedMount], None] = lambda *_: None,
-        found: Callable[[Device, GuardedMount], None] = lambda *_: None,
+        changed: Callable[[str, GuardedMount], None],
+        found: Callable[[Device, GuardedMount], None],
     ) -> None:
         """``root``: where /proc and /sys are. ``changed(event, mount)`` hears of mounts and umounts.
 

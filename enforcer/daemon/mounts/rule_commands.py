@@ -39,7 +39,7 @@ class RuleCommands:
         node: str,
         policy: CurrentPolicy,
         notice: Callable[[str, str, dict[str, object]], None],
-        failures: Failures | None = None,
+        failures: Failures | None,
     ) -> None:
         self._node, self._policy, self._notice = node, policy, notice
         self._commands = Commands(steps=False, failures=failures)

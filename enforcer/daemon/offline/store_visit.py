@@ -27,7 +27,7 @@ async def visited(settings: Settings, me: Holder) -> AsyncIterator[LeaseStore | 
         same, run_dir = SameCluster(access, Path(paths.state_dir), cluster, me.node), Path(paths.run_dir)
         store = EtcdStore(same, cluster, me, session=lambda: read_session(run_dir)[0], ttl_s=settings.store.ttl_s)
     else:
-        store = make_store(settings, me, access, Guarantees())
+        store = make_store(settings, me, access, Guarantees(sources=None))
     try:
         if isinstance(store, SanlockStore):
             yield store if await store.open_if_joined() else None

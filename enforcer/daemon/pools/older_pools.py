@@ -38,8 +38,8 @@ class OlderPools:
         leases: Leases,
         watch: PoolWatch,
         notice: Callable[[str, str, Mapping[str, object]], None],
-        is_let_go: Callable[[Denied], Awaitable[bool]] | None = None,
-        in_store: Callable[[], Awaitable[Collection[HeldLease]]] | None = None,
+        is_let_go: Callable[[Denied], Awaitable[bool]],
+        in_store: Callable[[], Awaitable[Collection[HeldLease]]],
     ) -> None:
         self._in_store = in_store
         self._is_let_go = is_let_go
@@ -80,7 +80,7 @@ class OlderPools:
         before, until_s = self._excused.get(dev, (None, 0.0))
         if before != tokens:
             until_s = now_s + _LET_GO_S
-        excused = now_s < until_s and self._is_let_go is not None and await self._is_let_go(denied)
+        excused = now_s < until_s and await self._is_let_go(denied)
         self._excused[dev] = tokens, until_s if excused else 0.0
         return excused
 
@@ -91,7 +91,7 @@ class OlderPools:
         unless all of the pool is here. A round that cannot tell finds no conflict, as when the store is silent.
         """
         pools = {pool.resource: pool for pool in member.pools}
-        if self._in_store is None or not denied.blocking or any(h.lease.resource not in pools for h in denied.blocking):
+        if not denied.blocking or any(h.lease.resource not in pools for h in denied.blocking):
             return False
         try:
             leases = [held.lease for held in await self._in_store()]

@@ -78,7 +78,7 @@ class Commands:
     ``failures`` gets the arguments and the output of a command that fails.
     """
 
-    def __init__(self, *, scopes: bool | None = None, steps: bool = True, failures: Failures | None = None) -> None:
+    def __init__(self, *, scopes: bool | None = None, steps: bool = True, failures: Failures | None) -> None:
         self._failures = failures
         self._scopes = steps and (Path("/run/systemd/system").is_dir() if scopes is None else scopes)
         self._steps = steps

@@ -62,12 +62,10 @@ class Prepared:
 class Runs:
     """``notice(kind, sentence, facts)`` writes to the audit log; ``in_use``: whether a device is mounted or open."""
 
-    def __init__(
-        self, run_dir: Path, notice: Notice, in_use: Callable[[DevNum], bool], commands: Commands | None = None
-    ) -> None:
+    def __init__(self, run_dir: Path, notice: Notice, in_use: Callable[[DevNum], bool], commands: Commands) -> None:
         self._file, self._notice, self._in_use = run_dir / memory.FILE, notice, in_use
         self._late = LateWrites()
-        self._commands = commands or Commands()
+        self._commands = commands
         self._all: dict[Prepared, None] = {}  # in the order in which they began
         self._undoing = set[asyncio.Task[None]]()
         self._looks: dict[object, asyncio.TimerHandle] = {}  # for what came of the mount of a caller

@@ -45,8 +45,8 @@ class CoveredUses:
         consent: Consent,
         conflicts: Conflicts,
         notice: Callable[[str, str, Mapping[str, object]], None],
-        pools: OlderPools | None = None,
-        writers: UnleasedWriters | None = None,
+        pools: OlderPools | None,
+        writers: UnleasedWriters,
     ) -> None:
         self._devices, self._leases = devices, leases
         self._consent, self._conflicts, self._notice = consent, conflicts, notice
@@ -78,8 +78,7 @@ class CoveredUses:
 
     async def cover(self) -> bool:
         """Look once at every device that may be in use. False if one stays in use without a lease."""
-        if self._writers is not None:
-            await self._writers.round(self._suspects)
+        await self._writers.round(self._suspects)
         self._conflicts.begin(StackNames(self._devices.known))
         suspects, uncovered = set[DevNum](), set[DevNum]()
         self.has_asked = False
@@ -182,7 +181,7 @@ class LocalLeases:
         leases: Leases,
         policy: CurrentPolicy,
         all_told: Callable[[], bool],
-        own_uses: OwnUses | None = None,
+        own_uses: OwnUses,
     ) -> None:
         """``all_told()``: every other node runs, and has listed its disks.
 
@@ -209,7 +208,7 @@ class LocalLeases:
             if not is_pool(lease.resource.lun) and not self._is_local(lease.resource):
                 self._shared_pools.update(pools_in(lease.facts))
         going = [lease for lease, _ in self._leases.held() if self._can_go(lease.resource)]
-        if self._own_uses and not self._own_uses.can_do_without(frozenset(lease.resource for lease in going)):
+        if not self._own_uses.can_do_without(frozenset(lease.resource for lease in going)):
             return
         for lease in going:
             self._pools.update(pool.resource for pool in pools_in(lease.facts))

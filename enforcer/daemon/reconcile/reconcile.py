@@ -48,10 +48,10 @@ class Reconciler:
         covered: CoveredUses,
         state: StoreState,
         *,
-        on_look: Iterable[Callable[[Telling], Awaitable[None]]] = (),
-        on_leases: Iterable[Callable[[tuple[HeldLease, ...]], Awaitable[None]]] = (),
-        report: Callable[[], Awaitable[bool]] | None = None,
-        pause: Callable[[float], Awaitable[None]] | None = None,
+        on_look: Iterable[Callable[[Telling], Awaitable[None]]],
+        on_leases: Iterable[Callable[[tuple[HeldLease, ...]], Awaitable[None]]],
+        report: Callable[[], Awaitable[bool]] | None,
+        pause: Callable[[float], Awaitable[None]],
     ) -> None:
         """``state`` is written here. ``report`` tells a stopped store what this node uses.
 
@@ -62,7 +62,7 @@ class Reconciler:
         self._uncounted, self._covered, self._state = uncounted, covered, state
         self.told = list(on_leases)
         self._report = report
-        self._pause = pause or asyncio.sleep
+        self._pause = pause
         self._others = list(on_look)
 
     def also(self, compare: Callable[[Telling], Awaitable[None]]) -> None:

@@ -32,7 +32,7 @@ class StoreRebuild:
         leases: Leases,
         names: NamedLeases,
         notice: Callable[[str, str], None],
-        pools: Callable[[Collection[Device]], Awaitable[Mapping[DevNum, Pool]]] | None = None,
+        pools: Callable[[Collection[Device]], Awaitable[Mapping[DevNum, Pool]]] | None,
     ) -> None:
         self._me, self._store, self._notice = client.me, client.store, notice
         self._devices, self._leases, self._names = devices, leases, names

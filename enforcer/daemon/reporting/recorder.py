@@ -38,10 +38,6 @@ TOLD_AGAIN_S = 5.0  # within which the kernel tells of an umount that was asked 
 Judged = Callable[[Intent, Verdict], None]
 
 
-def _unheard(_intent: Intent, _verdict: Verdict) -> None:
-    """Listens for a recorder that has no listener."""
-
-
 class Recorder:
     """Owns the audit log of this node."""
 
@@ -51,7 +47,7 @@ class Recorder:
         origin: audit_record.Origin,
         group: int | None,
         *,
-        judged: Judged = _unheard,
+        judged: Judged,
         journal: Journal | None = None,
     ) -> None:
         """``judged`` hears of every verdict."""
@@ -137,7 +133,7 @@ class Recorder:
 
 @contextlib.contextmanager
 def recording(
-    settings: Settings, me: Holder, *, pinned: bool, judged: Judged = _unheard, journal: Journal | None = None
+    settings: Settings, me: Holder, *, pinned: bool, judged: Judged, journal: Journal | None = None
 ) -> Iterator[Recorder]:
     """The audit log of this node. Its last record is that the daemon has stopped, and whether the gate stays."""
     path, origin = Path(settings.paths.log_dir) / "audit.jsonl", audit_record.Origin(me.node, me.boot_id)

@@ -35,32 +35,31 @@ async def _no_replay(_lease: Stage, _request: Request) -> None:
     return GO_ON
 
 
-async def _once(judge: Callable[[Request], Awaitable[Verdict]], request: Request) -> Verdict:
-    return await judge(request)
-
-
 @dataclass(frozen=True, slots=True)
 class VolumeStages:
-    """The stages for LVM. Without them, every group is leased whole."""
+    """The stages for LVM."""
 
-    recognise: Stage = _go_on
-    load: Stage = _go_on
-    change: Stage = _go_on
-    use: Stage = _go_on
+    recognise: Stage
+    load: Stage
+    change: Stage
+    use: Stage
     # It is given all stages, and begins anew when it has reloaded a map.
-    reload: Callable[[Callable[[Request], Awaitable[Verdict]], Request], Awaitable[Verdict]] = _once
+    reload: Callable[[Callable[[Request], Awaitable[Verdict]], Request], Awaitable[Verdict]]
 
 
 @dataclass(frozen=True, slots=True)
 class PodStages:
-    """The stages for Kubernetes. Without them, no request has a pod."""
+    """The stages for Kubernetes."""
 
-    recognise: Stage = _go_on
-    share: Stage = _go_on
-    replay: Callable[[Stage, Request], Awaitable[Verdict | None]] = _no_replay  # it is given the leasing stages
-    join: Stage = _go_on
-    load: Stage = _go_on
-    probe: Stage = _go_on
+    recognise: Stage
+    share: Stage
+    replay: Callable[[Stage, Request], Awaitable[Verdict | None]]  # it is given the leasing stages
+    join: Stage
+    load: Stage
+    probe: Stage
+
+
+NO_PODS = PodStages(_go_on, _go_on, _no_replay, _go_on, _go_on, _go_on)  # for a node outside Kubernetes
 
 
 class Judge:
@@ -74,22 +73,21 @@ class Judge:
         lease_mode: LeaseMode,
         agreement: Agreement,
         volumes: VolumeStages,
-        readers: ReaderStage | None = None,
+        readers: ReaderStage,
         *,
         new_disks: Stage,
         namespaces: Stage,
         compared_disks: ComparedDisks,
-        paths: Stage = _go_on,
-        cut_maps: Stage = _go_on,
-        pods: PodStages | None = None,
-        pools: Stage = _go_on,
-        dead_maps: Stage = _go_on,
-        early: EarlyReads | None = None,
-        under_lease: Stage = _go_on,
-        luks: Stage = _go_on,
-        outdated: Stage = _go_on,
+        paths: Stage,
+        cut_maps: Stage,
+        pods: PodStages,
+        pools: Stage,
+        dead_maps: Stage,
+        early: EarlyReads,
+        under_lease: Stage,
+        luks: Stage,
+        outdated: Stage,
     ) -> None:
-        pods = pods or PodStages()
         self._resolver = resolver
         self._early = early
         self._outdated = outdated
@@ -111,7 +109,7 @@ class Judge:
                 # Is it a raw command that names another namespace?
                 (namespaces, "the id of {}"),
                 # Have readers gone?
-                (readers.settle if readers else _go_on, "the readers that have gone"),
+                (readers.settle, "the readers that have gone"),
                 # Which devices does it touch?
                 (resolver.find, "the identity of {}"),
                 # Is it a table for a map that the revoker has cut?
@@ -149,7 +147,7 @@ class Judge:
             ),
             "store": (
                 # Has btrfs read its members already? The permit is checked against that
-                (early.note if early else _go_on, "the members that btrfs has opened"),
+                (early.note, "the members that btrfs has opened"),
                 # Is that table what the group says, and is the volume in use?
                 (volumes.load, "the check of a volume's table on {}"),
                 # Is it LVM that changes a group?
@@ -171,7 +169,7 @@ class Judge:
                 # Is it a driver's map on a volume that nodes share?
                 (pods.load, "the claim below a driver's map"),
                 # Is it a reader? Then it goes through the last two there
-                (readers.judge if readers else _go_on, "the readers of {}"),
+                (readers.judge, "the readers of {}"),
                 # Is it the use of a volume, or a guest that moves here?
                 (volumes.use, "the users of {}"),
                 # Does the cluster manager object, and does the store grant the lease?
@@ -214,7 +212,7 @@ class Judge:
                 if (verdict := await stage(request)) is not None:
                     if verdict.token:  # a refusal on the way may have shown the other node's lease
                         verdict = await self._outdated(request) or verdict
-                    if self._early is not None and request.found.fstype == "btrfs":
+                    if request.found.fstype == "btrfs":
                         verdict = await self._early.check(request, verdict)
                     carrier = verdict.carrier or request.found.no_use or request.volume is not None
                     return replace(verdict, stages_ns=request.stages_ns(), carrier=carrier)

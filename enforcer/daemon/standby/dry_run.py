@@ -103,7 +103,7 @@ class DryRun:
             self._policy_of_stages, self._stages = policy, {}
         widen = _any_mount if use.is_guess else _any_executable if use.caller else _any_caller
         if widen not in self._stages:
-            self._stages[widen] = PolicyStage(CurrentPolicy(_at_best(policy, widen)), self._devices)
+            self._stages[widen] = PolicyStage(CurrentPolicy(_at_best(policy, widen)), self._devices, tools=None)
         return self._stages[widen]
 
 

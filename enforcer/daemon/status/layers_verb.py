@@ -36,7 +36,7 @@ class LayersVerb:
         view: ClusterView,
         conflicts: Conflicts,
         looking: Looking,
-        places: _Places | None = None,
+        places: _Places | None,
     ) -> None:
         self._places = places
         self._own, self._store, self._view, self._conflicts, self._looking = own, store, view, conflicts, looking

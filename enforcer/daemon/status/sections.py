@@ -73,8 +73,8 @@ def of_store(
     store: LeaseStore,
     state: StoreState,
     conflicts: Conflicts,
-    keeper_runs: Callable[[], bool] = lambda: True,
-    granted_ttl_s: Callable[[], float | None] = lambda: None,
+    keeper_runs: Callable[[], bool],
+    granted_ttl_s: Callable[[], float | None],
 ) -> Section:
     """Whether it answers, and what is wrong with the leases."""
     sessionless, joining = state.no_session, store.joining if isinstance(store, Joins) else ""

@@ -50,13 +50,13 @@ class Who:
         store: LeaseStore,
         view: ClusterView,
         conflicts: Conflicts,
-        unasked: Unasked | None = None,
+        unasked: Unasked | None,
         *,
-        state: StoreState | None = None,
-        places: _Places | None = None,
+        state: StoreState,
+        places: _Places | None,
     ) -> None:
         self._places = places
-        self._state = state or StoreState()
+        self._state = state
         self._unasked = unasked
         self._me, self._own, self._store, self._view, self._conflicts = me, own, store, view, conflicts
 

@@ -70,7 +70,7 @@ def make_report(
     core: Core,
     sections: Callable[[], Answer],
     accept: Callable[[], Sequence[str]],
-    warnings: Callable[[], list[Finding]] = list,
+    warnings: Callable[[], list[Finding]],
 ) -> Report:
     knows_all = not isinstance(base.store, TellsNearby)
     coverage = Coverage(core.devices, base.policy, knows_all=knows_all)
@@ -87,8 +87,8 @@ def wire(
     *,
     status: Verb,
     reload: Verb,
-    blockers: _Blockers | None = None,
-    places: _Places | None = None,
+    blockers: _Blockers,
+    places: _Places,
 ) -> Feature:
     verbs = HealthVerbs(report, base.store, accept, status, reload, blockers, places)
 

@@ -70,7 +70,7 @@ def _make_judge(
     pods: PodStages,
     pools: PoolWatch,
     replicas: ReplicaFlags,
-    outdated: OutdatedWatch | None = None,
+    outdated: OutdatedWatch,
     inherit: Inherit | None,
     doubts: Doubts | None,
 ) -> PoolJudge:
@@ -78,7 +78,7 @@ def _make_judge(
     settings, policy, recorder, disks = base.settings, base.policy, base.recorder, base.disks
     tables, devices, leases = core.tables, core.devices, core.leases
     whole = WholePool(core.client, leases, devices.table.pools, pools.readings)
-    lease = LeaseStage(base.me.node, devices, leases, consent, fencings, fences, whole)
+    lease = LeaseStage(base.me.node, devices, leases, consent, fencings, fences, whole.grant)
     decides = partial(lease_decides, consent, core.client.store, base.me.node)
     agreement = Agreement(consent, lease, volumes.wishes, DefaultWait(core.client, volumes.wishes), decides)
     tools = ReservationTools(settings.fencing.reservation_tools, core.client, base.reserved, disks)
@@ -125,8 +125,8 @@ async def wired(
     preparation: Preparation,
     look_soon: Callable[[DevNum], None],
     pods: PodStages,
-    pools: PoolWatch | None = None,
-    outdated: OutdatedWatch | None = None,
+    pools: PoolWatch,
+    outdated: OutdatedWatch,
     inherit: Inherit | None,
     doubts: Doubts | None,
 ) -> AsyncIterator[Judging]:
@@ -143,7 +143,7 @@ async def wired(
         fencings=fencings,
         volumes=volumes,
         pods=pods,
-        pools=pools or PoolWatch(devices, leases, base.disks, policy, base.store_state),
+        pools=pools,
         replicas=replicas,
         inherit=inherit,
         doubts=doubts,

@@ -4,10 +4,10 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 
-from enforcer.daemon.requests.judge import PodStages
+from enforcer.daemon.requests.judge import NO_PODS, PodStages
 from enforcer.daemon.wiring.core import Base, Core
 from enforcer.daemon.wiring.feature import Feature
 from enforcer.model.deadlines import ROUND_S
@@ -17,7 +17,7 @@ from enforcer.settings import StoreKind, membership
 
 @dataclass(frozen=True, kw_only=True)
 class Kubernetes(Feature):
-    stages: PodStages = field(default_factory=PodStages)
+    stages: PodStages = NO_PODS
 
 
 def wire(base: Base, core: Core) -> Kubernetes:

@@ -53,14 +53,14 @@ def wire(
     consent: Consent,
     volumes: Volumes,
     names: NamedLeases,
-    pools: OlderPools | None = None,
-    writers: UnleasedWriters | None = None,
-    report: Reports | None = None,
-    peer_uses: PeerUses | None = None,
-    disk_leases: DiskLeases | None = None,
-    homes: Callable[[], frozenset[str]] = frozenset,
-    claimant: Claimant | None = None,
-    comparer: Comparer | None = None,
+    pools: OlderPools,
+    writers: UnleasedWriters,
+    report: Reports,
+    peer_uses: PeerUses,
+    disk_leases: DiskLeases,
+    homes: Callable[[], frozenset[str]],
+    claimant: Claimant | None,
+    comparer: Comparer | None,
     *,
     is_shut_down: Callable[[DevNum], bool],
 ) -> Rounds:
@@ -105,7 +105,7 @@ def wire(
     running = partial(running_pools, PoolReadings(base.disks, devices.catalogue, base.policy), base.disks)
     rebuild = StoreRebuild(core.client, devices, leases, names, notice, running)
     local = LocalLeases(devices, leases, base.policy, neighbours.all_told, own_uses)
-    absent = _absent_nodes(base, core, neighbours, peer_uses) if peer_uses else Feature()
+    absent = _absent_nodes(base, core, neighbours, peer_uses)
 
     def reconciler_for(features: Feature) -> Reconciler:
         return Reconciler(
@@ -118,7 +118,7 @@ def wire(
             on_look=features.on_look,
             on_leases=features.on_leases,
             report=rebuild.report,
-            pause=partial(mark_names.until_due, disk_leases.next_change) if disk_leases else None,
+            pause=partial(mark_names.until_due, disk_leases.next_change),
         )
 
     beside_pacemaker = devices.other_nodes.alone and base.settings.cluster.view is ViewKind.PACEMAKER

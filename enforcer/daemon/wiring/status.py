@@ -19,9 +19,7 @@ from enforcer.daemon.wiring.feature import Feature
 
 
 @contextmanager
-def wired(
-    base: Base, core: Core, conflicts: Conflicts, unasked: Unasked | None = None, places: _Places | None = None
-) -> Iterator[Feature]:
+def wired(base: Base, core: Core, conflicts: Conflicts, unasked: Unasked, places: _Places) -> Iterator[Feature]:
     """Keep the threads that read disks until the end."""
     own = OwnDevices(core.devices, core.leases, core.tables, core.session, base.me.node)
     who = Who(base.me, own, base.store, core.view, conflicts, unasked, state=base.store_state, places=places)

@@ -59,7 +59,16 @@ class Guest:
         file, signs = RecordFile(root / "file"), Signs(devices, disks, AsyncMock(return_value=()), tuple)
         lifetimes = Lifetimes(node.holder.boot_id, tracked, signs, store.fences, own.sharers, has_pods=nearby)
         self.comparer = Comparer(here, devices, own, tracked, file, StoreState(), lifetimes=lifetimes, nearby=nearby)
-        report = Report(node.holder, policy, Coverage(devices, policy, knows_all=not nearby), dict, tuple, "")
+        report = Report(
+            node.holder,
+            policy,
+            Coverage(devices, policy, knows_all=not nearby),
+            dict,
+            tuple,
+            "",
+            warnings=list,
+            agents=(),
+        )
         self._neighbours = Neighbours(
             store,
             devices,
@@ -70,6 +79,15 @@ class Guest:
             manager_name=str,
             report=report,
             comparer=self.comparer,
+            old_maps=frozenset,
+            homes=frozenset,
+            kept=None,
+            former=None,
+            initiators=None,
+            mark_names=None,
+            own_uses=None,
+            peer_uses=None,
+            claimant=None,
         )
 
     @property

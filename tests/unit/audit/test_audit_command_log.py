@@ -61,7 +61,16 @@ def test_a_daemon_writes_the_note_and_an_older_one_leaves_it_to_the_next_writer(
     async def daemon():
         log = AuditLog(tmp_path / "audit.jsonl", ORIGIN)
         verbs = {} if older else {inbox.VERB: CommandNotes(tmp_path, log).take}
-        server = control.Control(tmp_path / "control.sock", reading={}, acting=verbs, audit=log, group=None)
+        server = control.Control(
+            tmp_path / "control.sock",
+            reading={},
+            acting=verbs,
+            audit=log,
+            group=None,
+            news=None,
+            for_peer={},
+            notice=None,
+        )
         await server.start()
         log.submit(notice(ORIGIN, "start", ""))
         assert await asyncio.to_thread(record, settings, "on", "on") == ""

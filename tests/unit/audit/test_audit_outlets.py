@@ -147,7 +147,7 @@ def test_terminals_that_hang_keep_a_few_callers_and_then_nobody(
 ) -> None:
     over = threading.Event()
     monkeypatch.setattr(tell, "tell", lambda *_: over.wait(HANG_S))
-    recorder = Recorder(tmp_path / "log", ORIGIN, None)
+    recorder = Recorder(tmp_path / "log", ORIGIN, None, judged=lambda *_: None)
     waited_for = [recorder.verdict(intent(number), REFUSED, 1) for number in range(1, 41)]
     assert len([told for told in waited_for if told is not None]) == MOST_TELLING
     over.set()
@@ -155,7 +155,7 @@ def test_terminals_that_hang_keep_a_few_callers_and_then_nobody(
 
 
 def test_a_caller_that_has_been_told_is_not_told_again(tmp_path: Path) -> None:
-    recorder = Recorder(tmp_path / "log", ORIGIN, None)
+    recorder = Recorder(tmp_path / "log", ORIGIN, None, judged=lambda *_: None)
     assert recorder.verdict(intent(1), replace(REFUSED, told=True), 1) is None
     recorder.close()
     assert "refuse" in (tmp_path / "log").read_text()
@@ -302,7 +302,7 @@ def test_the_build_id_is_in_the_record_when_it_is_written(tmp_path: Path) -> Non
 
 def test_an_umount_that_was_asked_about_has_one_record(tmp_path: Path) -> None:
     """The kernel tells of each umount, too."""
-    recorder = Recorder(tmp_path / "log", ORIGIN, None)
+    recorder = Recorder(tmp_path / "log", ORIGIN, None, judged=lambda *_: None)
     recorder.verdict(intent(7, kind=UseKind.UMOUNT), PERMITTED, 5)
     recorder.verdict(intent(8, kind=UseKind.UMOUNT), PERMITTED)
     recorder.verdict(intent(9, kind=UseKind.UMOUNT), PERMITTED)  # the next one of the same thread, without a rule
@@ -313,7 +313,7 @@ def test_an_umount_that_was_asked_about_has_one_record(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("reason", "is_test"), [("", True), (self_test.REASON, False)])
 def test_only_a_verdict_of_the_self_test_becomes_a_note(tmp_path: Path, reason: str, is_test: bool) -> None:
-    recorder = Recorder(tmp_path / "log", ORIGIN, None)
+    recorder = Recorder(tmp_path / "log", ORIGIN, None, judged=lambda *_: None)
     recorder.verdict(intent(1), replace(REFUSED, reason=reason, self_test=is_test))
     recorder.close()
     assert ('"kind":"selftest"' in (tmp_path / "log").read_text()) is is_test

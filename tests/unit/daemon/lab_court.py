@@ -14,6 +14,9 @@ from typing import Any, TypeVar
 from lab_node import SAN, SECOND, Node, run
 
 from enforcer.cluster.view import ClusterView, NoCluster
+from enforcer.daemon.checks.outdated_stacks import OutdatedWatch
+from enforcer.daemon.devices.local_disks import LocalDisks
+from enforcer.daemon.devices.outdated_stacks import OutdatedStacks
 from enforcer.daemon.devices.reserved_luns import ReservedLuns
 from enforcer.daemon.fencing.fences import Fences
 from enforcer.daemon.judging.answer_in_time import AnswerInTime
@@ -23,7 +26,7 @@ from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.daemon.pools.judge import PoolJudge
 from enforcer.daemon.pools.watch import PoolWatch
 from enforcer.daemon.prepare.preparation import Preparation
-from enforcer.daemon.requests.judge import PodStages
+from enforcer.daemon.requests.judge import NO_PODS, PodStages
 from enforcer.daemon.requests.request import Entry, Request
 from enforcer.daemon.requests.stages.consent import Consent
 from enforcer.daemon.requests.stages.resolver import Resolver
@@ -58,7 +61,7 @@ class Court:
     fences: Fences | None = None
     runs: Any = None
     clearing: Any = None
-    pods: PodStages = field(default_factory=PodStages)
+    pods: PodStages = NO_PODS
     whole_groups: tuple[str, ...] = ()
     managers: Any = None  # of guests
     recorded: list[tuple[Intent, Verdict]] = field(default_factory=list)  # about the single disks of a ZFS command
@@ -75,7 +78,7 @@ class Court:
     def parts(self) -> VolumeParts:
         node = self.node
         maps = VolumeMaps(node.disks, self.whole_groups)
-        make = partial(VolumeParts, node.client, node.devices, node.leases, maps, lambda *_: None)
+        make = partial(VolumeParts, node.client, node.devices, node.leases, maps, lambda *_: None, lambda _: None)
         return self._kept("parts", make, self.whole_groups)
 
     @property
@@ -120,7 +123,7 @@ class Court:
 
     def preparation(self) -> Preparation:
         node = self.node
-        find = Resolver(node.devices, node.leases, node.tables, node.disks).find
+        find = resolver_of(node).find
         return Preparation(node.current, self.runs, find, self.clearing)
 
     def stages(self) -> PoolJudge:
@@ -150,14 +153,15 @@ class Court:
         return wiring._make_judge(
             base,
             core,
-            resolver=Resolver(node.devices, node.leases, node.tables, node.disks),
-            consent=Consent(self.view, node.leases),
+            resolver=resolver_of(node),
+            consent=Consent(self.view, node.leases, lvm_programs=()),
             fences=self.fences,
             fencings=lab_fencings(self.view, node.store, node.client.me.node),
             volumes=self.volumes,
             pods=self.pods,
             pools=self.watch,
             replicas=self.replicas,
+            outdated=outdated_watch_of(node),
             inherit=None,
             doubts=None,
         )
@@ -170,6 +174,16 @@ class Court:
     def companions(self, _dev: DevNum, _fstype: str, options: bytes, **_more: object) -> Companions:
         self.options.append(options)
         return self.beside
+
+
+def resolver_of(node: Node) -> Resolver:
+    local = LocalDisks(node.devices.table, node.devices.catalogue, node.tables, node.disks)
+    return Resolver(node.devices, node.leases, node.tables, node.disks, local)
+
+
+def outdated_watch_of(node: Node) -> OutdatedWatch:
+    stacks = OutdatedStacks(node.sysfs / "outdated.json", node.client.me.boot_id)
+    return OutdatedWatch(stacks, node.devices, node.tables, node.disks, node.client.me, lambda *_: None)
 
 
 def entry(op: Op = Op.FILE_OPEN, dev: DevNum | None = SECOND, *, flags: int = 0, **more: Any) -> Entry:

@@ -81,6 +81,7 @@ class Mounting:
             memory,
             node.sysfs,
             changed=lambda *change: self.heard.append(change),
+            found=lambda *_: None,
         )
         self.leases = LeaseNews(self.news)
 

@@ -4,12 +4,14 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 from types import SimpleNamespace
 
 from lab_court import entry
 from lab_node import DISK, OTHER, SECOND, disk
 from lab_pool_labels import ZFS_LIST_AT, zfs_label
 
+from enforcer.daemon.leases.release.release_notices import is_let_go
 from enforcer.daemon.pools import judge, watch
 from enforcer.daemon.pools.late_members import LateMembers
 from enforcer.daemon.pools.older_pools import OlderPools
@@ -59,7 +61,14 @@ class Site:
         node = self.node
         self.watch = self.court.watch
         self.late = LateMembers(node.devices, node.leases, self.watch.readings)
-        self.older = OlderPools(node.devices, node.leases, self.watch, lambda *_: None)
+        self.older = OlderPools(
+            node.devices,
+            node.leases,
+            self.watch,
+            lambda *_: None,
+            is_let_go=partial(is_let_go, node.client),
+            in_store=node.store.leases,
+        )
 
     @property
     def recorded(self):

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -43,12 +44,14 @@ class Round:
         self.state = StoreState()
         self.uncounted = UncountedUses(node.devices, node.leases.uses, node.disks)
         self.conflicts = Conflicts(self.board, node.devices.entries, ME, self.notice, in_handovers=dict)
-        consent = Consent(self.view, node.leases)
+        consent = Consent(self.view, node.leases, lvm_programs=())
         (node.sysfs / "proc").mkdir(exist_ok=True)
         (node.sysfs / "proc/diskstats").touch()
         writers = UnleasedWriters(node.devices, self.uncounted, node.disks)
         node.tell = writers.hear
-        covered = CoveredUses(node.devices, node.leases, consent, self.conflicts, self.notice, writers=writers)
+        covered = CoveredUses(
+            node.devices, node.leases, consent, self.conflicts, self.notice, writers=writers, pools=None
+        )
         neighbours = Neighbours(
             node.store,
             node.devices,
@@ -57,8 +60,30 @@ class Round:
             session=lambda: self.session,
             cache=self.cache,
             manager_name=str,
+            old_maps=frozenset,
+            homes=frozenset,
+            kept=None,
+            former=None,
+            initiators=None,
+            report=None,
+            mark_names=None,
+            own_uses=None,
+            peer_uses=None,
+            claimant=None,
+            comparer=None,
         )
-        self.reconciler = Reconciler(node.devices, node.leases, neighbours, self.uncounted, covered, self.state)
+        self.reconciler = Reconciler(
+            node.devices,
+            node.leases,
+            neighbours,
+            self.uncounted,
+            covered,
+            self.state,
+            on_look=(),
+            on_leases=(),
+            report=None,
+            pause=asyncio.sleep,
+        )
 
     def notice(self, kind: str, sentence: str, facts: object = None) -> None:
         self.notices.append((kind, sentence))

@@ -4,13 +4,14 @@
 from __future__ import annotations
 
 import struct
+from dataclasses import replace
 
 from lab_court import Court, mount
 from lab_node import SECOND, B
 
 from enforcer.daemon.kubernetes.pod_stage import PodStage
 from enforcer.daemon.kubernetes.replay_stage import ReplayStage
-from enforcer.daemon.requests.judge import PodStages
+from enforcer.daemon.requests.judge import NO_PODS
 from enforcer.daemon.usage.lent_flags import LentFlags
 from enforcer.kernel.abi import AskFlag
 from tools.rig.disks import Does
@@ -33,7 +34,7 @@ class Snapshot:
         self.flags = LentFlags(node.devices.catalogue, node.leases.uses, node.leases.readers, node.disks, node.sysfs)
         stage = PodStage(find, node.devices.catalogue, self.flags, node.disks)
         replays = ReplayStage(node.leases, self.flags, node.disks, self._replay)
-        court.pods = PodStages(stage.recognise, stage.share, replays.judge)
+        court.pods = replace(NO_PODS, recognise=stage.recognise, share=stage.share, replay=replays.judge)
         self.mounted()
 
     def _set_flag(self, flag: bytes) -> None:

@@ -42,7 +42,7 @@ def as_user(*looks):
     return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
 
 async def scenario():
-    server = upcall.UpcallServer(where)
+    server = upcall.UpcallServer(where, lambda _tid: False)
     await server.start(lambda tid, unique: server.verdict(unique, b"an answer"), lambda unique: None, lambda: None)
     anchor = where / "anchor"
     print(await asyncio.to_thread(os.getxattr, anchor, ASK))
@@ -70,7 +70,7 @@ fuse.attr_reply = lambda node, size: bytes(16) + fuse.attributes(node, size)  # 
 gate.WATCH_S = 1e-6
 
 async def scenario():
-    server = upcall.UpcallServer(Path({{where!r}}, "upcall"))
+    server = upcall.UpcallServer(Path({{where!r}}, "upcall"), lambda _tid: False)
     await server.start(lambda tid, unique: None, lambda unique: None, lambda: None)
     await asyncio.to_thread(server.identity)
     attached = gate.Attached(dict(parts=-1, unlocked=-1), dict(), None, False)
@@ -101,7 +101,7 @@ run = os.execv  # the second mount works, but its file may not be run
 os.execv = lambda *how: b"max_read" in list(mountinfo.read())[-1].options or run(*how)
 
 async def scenario():
-    server = upcall.UpcallServer(where)
+    server = upcall.UpcallServer(where, lambda _tid: False)
     await server.start(lambda tid, unique: server.verdict(unique, b"an answer"), lambda unique: None, lambda: None)
     print(await asyncio.to_thread(os.getxattr, where / "anchor", ASK))
     server.close()

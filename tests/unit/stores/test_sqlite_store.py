@@ -28,7 +28,7 @@ class Alone:
 
     async def boot(self, name: str) -> Node:
         holder = Holder(name, f"boot-of-{name}", "s1")
-        node = Node(holder, SqliteStore(holder, self.where, multi_attached={"san"}.__contains__))
+        node = Node(holder, SqliteStore(holder, self.where))
         await node.store.open()
         self.nodes.append(node)
         return node
@@ -61,17 +61,6 @@ def test_who_is_told_to_end_while_the_answer_comes_ends(alone: Alone) -> None:
         asking.cancel()
         with pytest.raises(asyncio.CancelledError):
             await asking
-
-    play(alone, scenario)
-
-
-def test_a_lun_that_another_node_sees_is_refused_with_the_way_out(alone: Alone) -> None:
-    async def scenario(c: Alone) -> None:
-        node = await c.boot("node-1")
-        answer = await must_not_know(node, "disk", "san/p1")
-        assert answer.reason == "no lease store for a multi-attached device"
-        assert answer.remedy == 'configure [store] kind = "etcd"'
-        assert not await node.store.leases()
 
     play(alone, scenario)
 

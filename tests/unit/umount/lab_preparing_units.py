@@ -29,7 +29,11 @@ def steps(where: Path) -> dict[str, Any]:
     ]
 
     async def play() -> dict[str, Any]:
-        run = Run([work_of(step, {}) for step in wanted], Commands(), Runs(where, lambda *_: None, lambda _: False))
+        run = Run(
+            [work_of(step, {}) for step in wanted],
+            Commands(failures=None),
+            Runs(where, lambda *_: None, lambda _: False, commands=Commands(failures=None)),
+        )
         await run.go()
         during, pid = runs("san.service", "log\\x2din.service", "scene.service"), int((where / "pid").read_text())
         cgroup = Path(f"/proc/{pid}/cgroup").read_text()
@@ -52,8 +56,8 @@ def failing(where: Path) -> dict[str, Any]:
     async def play() -> str:
         run = Run(
             [work_of(Step(StepKind.UNIT, ("broken.service",)), {})],
-            Commands(),
-            Runs(where, lambda *_: None, lambda _: False),
+            Commands(failures=None),
+            Runs(where, lambda *_: None, lambda _: False, commands=Commands(failures=None)),
         )
         await run.go()
         return run.failure
@@ -66,7 +70,7 @@ def verbatim(where: Path) -> list[str]:
     echo = ("/usr/bin/printf", "%s\\n", *os.fsdecode((where / "words").read_bytes()).split("\n"))
 
     async def play() -> list[bytes]:
-        child = await Commands().talk(echo)
-        return [(await Commands().run(echo, 60)).heard, (await child.communicate())[0]]
+        child = await Commands(failures=None).talk(echo)
+        return [(await Commands(failures=None).run(echo, 60)).heard, (await child.communicate())[0]]
 
     return [os.fsdecode(each) for each in asyncio.run(play())]

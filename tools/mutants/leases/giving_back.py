@@ -21,8 +21,8 @@ MUTANTS = (
         "no-second-line",
         "A writer that has no lease and is in no list raises the alarm.",
         "enforcer/daemon/reconcile/covered_uses.py",
-        "if self._writers is not None:",
-        "if False:",
+        "await self._writers.round(self._suspects)",
+        "pass",
         "tests/unit/daemon/leases/test_daemon_unleased_writers.py::test_it_is_a_conflict_if_another_node_has_the_lease",
     ),
     Mutant(

@@ -255,7 +255,7 @@ class Boot:
             cut=cut,
             reconfigure_multipathd=self.multipathd.reconfigure,
         )
-        self._service = Service(start, self.kernel.gate.in_force())
+        self._service = Service(start, self.kernel.gate.in_force(), ready=lambda: None)
         self._count_ghosts(self._service, set())
         loop.run_until_complete(self._service.run())
         self.kill("daemon", 0.2)

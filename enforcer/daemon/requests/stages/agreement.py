@@ -40,9 +40,9 @@ class Agreement:
         self,
         consent: Consent,
         lease: LeaseStage,
-        wishes: Wishes | None = None,
-        default_wait: DefaultWait | None = None,
-        lease_decides: Callable[[Request], Awaitable[bool]] | None = None,
+        wishes: Wishes,
+        default_wait: DefaultWait,
+        lease_decides: Callable[[Request], Awaitable[bool]],
     ) -> None:
         self.consent, self._lease = consent, lease
         self._wishes = wishes
@@ -60,13 +60,13 @@ class Agreement:
         """
         wait_until_ns = min(request.deadline_ns, boot_ns() + int(request.decision.wait_s * 1e9) * request.waits)
         seemed_gone: tuple[HeldLease, ...] = ()
-        lease_decides = self._lease_decides
+        was_vetoed = False
         while True:
             tried_ns = boot_ns()
-            if lease_decides is None or not await lease_decides(request):
+            if was_vetoed or not await self._lease_decides(request):
                 answer = await self.consent.ask(request) or await self._lease.take(request)
             elif _is_vetoed(answer := await self._lease.take(request)):
-                lease_decides = None
+                was_vetoed = True
                 continue
             if isinstance(answer, Verdict):
                 return answer
@@ -85,13 +85,12 @@ class Agreement:
                 request.waited_for = ""
                 return refusal
             else:
-                if self._wishes is not None:
-                    self._wishes.wait_for(answer.verdict.blocking)
+                self._wishes.wait_for(answer.verdict.blocking)
                 await asyncio.sleep(POLL_S)
 
     async def _holder_lets_go(self, request: Request, refusal: Verdict, tried_ns: int) -> bool:
         decision = request.decision
-        if self._default_wait is None or decision.wait_s or decision.never_waits or not request.waits:
+        if decision.wait_s or decision.never_waits or not request.waits:
             return False
         end_ns = soon_ns(request)
         return boot_ns() < end_ns and await self._default_wait.until_gone(request, refusal.blocking, tried_ns, end_ns)

@@ -56,7 +56,7 @@ def agents_wait_s(request: Request) -> float:
 class Consent:
     """What the cluster manager says of a use."""
 
-    def __init__(self, view: ClusterView, leases: Leases, lvm_programs: Sequence[str] = ()) -> None:
+    def __init__(self, view: ClusterView, leases: Leases, lvm_programs: Sequence[str]) -> None:
         self._lvm_programs = lvm_programs
         self._view, self._leases = view, leases
         self._step = ("the cluster manager ({})", view.name)

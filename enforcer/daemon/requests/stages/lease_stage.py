@@ -4,13 +4,13 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 
 from enforcer.cluster.view import Stance
 from enforcer.daemon.devices.devices import Devices
 from enforcer.daemon.fencing.fences import Fences
 from enforcer.daemon.fencing.manager_fencings import ManagerFencings
 from enforcer.daemon.leases.leases import Leases
-from enforcer.daemon.pools.whole_pool import WholePool
 from enforcer.daemon.requests.askers import asker_of
 from enforcer.daemon.requests.purpose import Purpose, purpose_of
 from enforcer.daemon.requests.request import GO_ON, NotYet, Request
@@ -38,6 +38,8 @@ LEAST_S = 0.1  # the store always gets this long
 _TOLD_S = 2 * ROUND_S  # another node tells within this time that a use without a lease has ended
 _WRITERS = ("the answers of the other nodes that write", None)
 
+GrantPool = Callable[[Request, Device, Callable[[], Awaitable[Granted | Denied]]], Awaitable[Granted | Denied]]
+
 
 class LeaseStage:
     """Takes leases for requests, and says why one cannot be had."""
@@ -49,13 +51,16 @@ class LeaseStage:
         leases: Leases,
         consent: Consent,
         fencings: ManagerFencings,
-        fences: Fences | None = None,
-        whole: WholePool | None = None,
+        fences: Fences | None,
+        grant_pool: GrantPool,
     ) -> None:
-        """``fences``: to switch off a node that is in the way, if the settings name fence agents."""
+        """``fences``: to switch off a node that is in the way, if the settings name fence agents.
+
+        ``grant_pool(request, device, acquire)`` calls ``acquire``, unless another node has a member of the pool.
+        """
         self._node, self._devices, self._leases = node, devices, leases
         self._consent, self._fencings, self._fences = consent, fencings, fences
-        self._whole = whole
+        self._grant_pool = grant_pool
 
     async def can_be_leased(self, request: Request) -> Verdict | None:
         """Refuse what has no name in the store, or none that means one disk on all nodes, and what two nodes use."""
@@ -142,7 +147,7 @@ class LeaseStage:
             )
 
         try:
-            return await (self._whole.grant(request, device, acquire) if self._whole and request.pools else acquire())
+            return await (self._grant_pool(request, device, acquire) if request.pools else acquire())
         except EnforcerError as error:
             return Denied.by(error)
 

@@ -12,10 +12,10 @@ from enforcer.model.intent import Source, Verdict
 from enforcer.storage.usage.running_stacks import Kind
 
 
-async def refuse_outdated(watch: OutdatedWatch | None, table: GuardTable, request: Request) -> Verdict | None:
+async def refuse_outdated(watch: OutdatedWatch, table: GuardTable, request: Request) -> Verdict | None:
     """A multipath map still gets its paths, or an umount above it could wait for ever."""
     device = request.found.device
-    stacks = watch.review() if watch else None
+    stacks = watch.review()
     if not stacks or device is None or request.found.no_use or (layer := _touched(stacks, request)) is None:
         return GO_ON
     return request.refuse(Source.STORE, layer.reason(table.double(device)), REMEDY)

@@ -69,7 +69,7 @@ def _can_be_leased(device: Device, facts: Facts) -> bool:
 class PolicyStage:
     """What the policy in force says of a request."""
 
-    def __init__(self, policy: CurrentPolicy, devices: Devices, tools: Stage | None = None) -> None:
+    def __init__(self, policy: CurrentPolicy, devices: Devices, tools: Stage | None) -> None:
         """``tools`` judges reservation tools on a guarded device, unless a rule refuses them."""
         self._policy, self._devices, self._tools = policy, devices, tools
 

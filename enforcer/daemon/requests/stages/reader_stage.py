@@ -37,7 +37,7 @@ class ReaderStage:
         devices: Catalogue,
         disks: DiskAccess,
         leasing: Sequence[Stage],
-        replicas: ReplicaFlags | None = None,
+        replicas: ReplicaFlags,
     ) -> None:
         self._replicas = replicas
         self._readers, self._devices, self._disks, self._leasing = leases.readers, devices, disks, leasing
@@ -59,7 +59,7 @@ class ReaderStage:
         obeys = request.kind is UseKind.MOUNT and found.fstype in read_only.OBEYING
         if may_read := obeys and all(map(self._is_guarded, members)):
             await self._forget_ended_uses(members)
-        if self._replicas and not request.want.raw:  # a pod may share the disk only because it is read-only
+        if not request.want.raw:  # a pod may share the disk only because it is read-only
             await self._replicas.clear_for(members)
         if not may_read or not self._readers.could_read(members):
             return GO_ON
@@ -91,8 +91,7 @@ class ReaderStage:
         verdict = await (self._beside(request, members) if request.decision.beside_writer else self._lease(request))
         if verdict is None or verdict.effect is Effect.REFUSE:
             return verdict
-        if self._replicas:
-            await self._replicas.note(members)
+        await self._replicas.note(members)
         try:
             if still := self._readers.could_read(members):
                 await self._readers.set_flags(members)
@@ -127,8 +126,7 @@ class ReaderStage:
         verdict = await self._exclusive(request, dev)
         if verdict is not None and verdict.effect is not Effect.REFUSE:
             self._readers.remove(dev)
-            if self._replicas:
-                self._replicas.forget(DevNum.from_kernel(request.entry.arg))
+            self._replicas.forget(DevNum.from_kernel(request.entry.arg))
         return verdict
 
     async def _exclusive(self, request: Request, dev: DevNum) -> Verdict | None:

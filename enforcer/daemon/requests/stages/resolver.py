@@ -55,9 +55,7 @@ _Lower = list[tuple[bytes, DevNum | None]]  # the path by which a table names a 
 class Resolver:
     """Looks at devices through ``Devices``; its own reads wait in threads."""
 
-    def __init__(
-        self, devices: Devices, leases: Leases, tables: Tables, disks: DiskAccess, local: LocalDisks | None = None
-    ) -> None:
+    def __init__(self, devices: Devices, leases: Leases, tables: Tables, disks: DiskAccess, local: LocalDisks) -> None:
         self._local = local
         self._devices, self._leases, self._tables, self._disks = devices, leases, tables, disks
         self._carriers = Carriers(devices, leases, disks)
@@ -126,8 +124,7 @@ class Resolver:
             beside = await self._disks.ask(SUPERBLOCKS, dev, partial(self._companions, entry, dev))
         except TimeoutError:
             return replace(found, problem=f"{device.name} did not answer in time")
-        if self._local is not None:
-            await self._local.before_mount(dev)
+        await self._local.before_mount(dev)
         found = replace(found, retired=beside.retired)
         return replace(found, problem=beside.problem, others=await self._devices.scanner.find(beside.devices))
 

@@ -60,7 +60,7 @@ class _Choice:
 class Neighbours:
     """Publishes, and keeps the records of the neighbours. Every method raises StoreUnavailable."""
 
-    def __init__(self, me: Holder, own: OwnRecord, absences: Absences | None = None) -> None:
+    def __init__(self, me: Holder, own: OwnRecord, absences: Absences) -> None:
         self._me, self._own = me, own
         self._absences = absences
         self.records: dict[str, NodeDisk] = {}
@@ -163,7 +163,7 @@ class Neighbours:
 
     async def _absence(self, other: Sharer) -> str:
         node = other.record.holder.node
-        if self._absences is not None and node not in self.heard:
+        if node not in self.heard:
             self.heard[node] = await self._absences.of(other.record)
         return self.heard.get(node, "")
 

@@ -49,7 +49,7 @@ def test_the_label_follows_the_mode_of_the_policy(kubernetes):
         register(c)
         node = await c.boot("node-1")
         policy = CurrentPolicy(SHIPPED)
-        keeps = Labelling(node.store.api, "node-1", policy, pinned=True)
+        keeps = Labelling(node.store.api, "node-1", policy, pinned=True, boot=None)
         beside_another = Policy((*only_recording(SHIPPED).rules, *RENAMED.rules))
         for enforcing in (SHIPPED, RENAMED, Policy()):
             for policy.now in (enforcing, only_recording(enforcing), enforcing, beside_another):
@@ -68,7 +68,7 @@ def test_the_label_comes_after_an_outage_and_to_a_node_that_registers_late_or_ag
 
     async def scenario(c):
         node = await c.boot("node-1")
-        keeps = Labelling(node.store.api, "node-1", CurrentPolicy(SHIPPED), pinned=True)
+        keeps = Labelling(node.store.api, "node-1", CurrentPolicy(SHIPPED), pinned=True, boot=None)
         for c.wire(node).fate in (away, None):
             await keeps.once()
         register(c)
@@ -88,7 +88,9 @@ def test_the_label_outlasts_the_daemon_only_with_the_gate(kubernetes, pinned):
     async def scenario(c):
         register(c)
         node = await c.boot("node-1")
-        running = asyncio.create_task(Labelling(node.store.api, "node-1", CurrentPolicy(SHIPPED), pinned=pinned).run())
+        running = asyncio.create_task(
+            Labelling(node.store.api, "node-1", CurrentPolicy(SHIPPED), pinned=pinned, boot=None).run()
+        )
         await until(lambda: asyncio.sleep(0, LABEL in labels(c)))
         running.cancel()
         await asyncio.wait([running])

@@ -55,7 +55,9 @@ class Telling:
 
         async def serve() -> None:
             log = AuditLog(self.where / "audit.jsonl", Origin("node-1", "boot-1"))
-            control = Control(self.socket, reading={}, acting={}, audit=log, group=None, news=self.news)
+            control = Control(
+                self.socket, reading={}, acting={}, audit=log, group=None, news=self.news, for_peer={}, notice=None
+            )
             await control.start()
             ready.set()
             await self.over.wait()

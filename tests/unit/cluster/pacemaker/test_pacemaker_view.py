@@ -21,6 +21,7 @@ from enforcer.cluster.pacemaker.pacemaker import PacemakerView
 from enforcer.cluster.view import Fencing, Opinion, Quorum, Site, Stance, Use
 from enforcer.model.disks.resource import DevNum, ResourceId
 from enforcer.util.errors import StoreUnavailable
+from tools.rig.pacemaker import pacemaker_view
 
 CONFIGURATION = """<configuration><resources><primitive id="fs"><instance_attributes id="a">
 <nvpair id="b" name="device" value="/dev/sdb1"/></instance_attributes></primitive></resources></configuration>"""
@@ -52,7 +53,7 @@ class Cluster:
         script.chmod(0o755)
 
     def view(self, **more: Any) -> PacemakerView:
-        view = PacemakerView(locate, lease_store=True, **more)
+        view = pacemaker_view(locate, lease_store=True, **more)
 
         async def votes() -> Votes:
             if isinstance(self.votes, StoreUnavailable):
@@ -299,7 +300,7 @@ def test_a_corosync_that_hangs_is_silent_for_everybody_and_comes_back(
     libraries: type[Libraries], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario() -> None:
-        asked = Corosync()
+        asked = Corosync(changed=lambda quorate: None)
         assert await asked.votes() == WHOLE
         monkeypatch.setattr(corosync, "ANSWER_S", 0.3)
         libraries.stopped.set()
@@ -317,7 +318,7 @@ def test_a_corosync_that_hangs_is_silent_for_everybody_and_comes_back(
 
 def test_a_corosync_that_died_is_silent_until_it_is_connected_to_anew(libraries: type[Libraries]) -> None:
     async def scenario() -> None:
-        asked = Corosync()
+        asked = Corosync(changed=lambda quorate: None)
         assert await asked.votes() == WHOLE
         libraries.fails = corosync._Silent("corosync is not running")
         with pytest.raises(StoreUnavailable, match="not running"):
@@ -353,7 +354,7 @@ def test_without_the_libraries_it_is_unknown(monkeypatch: pytest.MonkeyPatch) ->
         raise OSError("libvotequorum.so.8: cannot open shared object file")
 
     monkeypatch.setattr(corosync, "_Libraries", missing)
-    view = PacemakerView(locate, lease_store=True)
+    view = pacemaker_view(locate, lease_store=True)
     assert asyncio.run(view.quorum()) is Quorum.UNKNOWN
 
 
@@ -376,5 +377,5 @@ def test_a_connection_that_fails_halfway_is_closed(
 
     monkeypatch.setattr(corosync.ctypes, "CDLL", lambda _: Library())
     with pytest.raises(StoreUnavailable, match="corosync is busy"):
-        asyncio.run(Corosync().votes())
+        asyncio.run(Corosync(changed=lambda quorate: None).votes())
     assert calls[calls.index(fails) + 1 :] == closed

@@ -45,7 +45,16 @@ class Served:
         pass_s(0)
         self.log = AuditLog(self.where / "audit.jsonl", HERE)
         self.news, reading = News("node-1"), {"large": self.large}
-        daemon = Control(self.where / "sock", reading=reading, acting={}, audit=self.log, group=None, news=self.news)
+        daemon = Control(
+            self.where / "sock",
+            reading=reading,
+            acting={},
+            audit=self.log,
+            group=None,
+            news=self.news,
+            for_peer={},
+            notice=None,
+        )
         await daemon.start()
         try:
             yield

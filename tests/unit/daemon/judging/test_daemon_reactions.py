@@ -9,6 +9,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from lab_court import outdated_watch_of
 from lab_node import OTHER, PART, SECOND, A, B, Node, run
 from lab_waiting import until
 
@@ -43,6 +44,8 @@ class Watched:
             "fake",
             self.looks.append,
             late=self.late.get,
+            adopted=lambda: True,
+            outdated=outdated_watch_of(node),
         )
         node.leases.releases._wake.clear()
 

@@ -8,7 +8,7 @@ import threading
 from dataclasses import replace
 
 import pytest
-from lab_court import mount
+from lab_court import mount, resolver_of
 from lab_node import SECOND
 
 from enforcer.daemon.base import newest_first
@@ -16,7 +16,6 @@ from enforcer.daemon.base.newest_first import NewestFirst
 from enforcer.daemon.devices import path_watch
 from enforcer.daemon.devices.path_watch import PathWatch
 from enforcer.daemon.requests.request import Request
-from enforcer.daemon.requests.stages import resolver
 from enforcer.model.disks.resource import DevNum
 from enforcer.storage import paths
 from enforcer.util.clock import boot_ns
@@ -170,7 +169,7 @@ def test_a_path_that_returns_after_the_last_round_still_counts(court, monkeypatc
         request = Request.of(mount())
         request.deadline_ns = boot_ns()
         request.found = replace(request.found, device=replace(node.there[SECOND], carrier=True), problem="no live path")
-        await resolver.Resolver(node.devices, node.leases, node.tables, node.disks).await_path(request)
+        await resolver_of(node).await_path(request)
         assert (request.found.dev, request.found.problem) == (SECOND, "")
 
     run(scenario())
@@ -190,7 +189,7 @@ def test_the_requests_of_a_burst_look_at_their_devices_one_at_a_time(court, monk
         return found
 
     async def scenario():
-        stage = resolver.Resolver(node.devices, node.leases, node.tables, node.disks)
+        stage = resolver_of(node)
         await asyncio.gather(*(stage.find(Request.of(mount())) for _ in range(20)))
         assert max(at_once) == 1
 

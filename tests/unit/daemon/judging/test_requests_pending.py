@@ -20,7 +20,7 @@ from enforcer.daemon.judging.answer_in_time import AnswerInTime
 from enforcer.daemon.judging.pending import PendingRequests
 from enforcer.daemon.prepare.preparation import Preparation
 from enforcer.daemon.requests import callers
-from enforcer.daemon.requests.judge import Judge, VolumeStages
+from enforcer.daemon.requests.judge import NO_PODS, Judge, VolumeStages
 from enforcer.daemon.requests.request import Request
 from enforcer.daemon.requests.stages.self_test import ERRNO, FSTYPE
 from enforcer.kernel import abi
@@ -65,12 +65,22 @@ class Kernel:
             stage,
             stage,
             stage,
-            VolumeStages(),
+            VolumeStages(stage, stage, stage, stage, reload=lambda judge, request: judge(request)),
+            SimpleNamespace(settle=stage.namespaces, judge=None),
             new_disks=stage,
             namespaces=stage.namespaces,
             compared_disks=stage,
+            paths=stage,
+            cut_maps=stage,
+            pods=NO_PODS,
+            pools=stage,
+            dead_maps=stage,
+            early=SimpleNamespace(note=None),
+            under_lease=stage,
+            luks=stage,
+            outdated=lambda _: asyncio.sleep(0),
         )
-        judge = AnswerInTime(stages, nothing, policy, devices, "etcd")
+        judge = AnswerInTime(stages, nothing, policy, devices, "etcd", leased=lambda _: False)
         tables: Any = SimpleNamespace(asks=self.table)
         leases: Any = SimpleNamespace(taking=SimpleNamespace(permit_over=self.over.append))
         recorder: Any = SimpleNamespace(noticed=self.began_to_read.append, verdict=self.record)

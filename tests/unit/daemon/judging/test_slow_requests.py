@@ -17,7 +17,6 @@ from lab_waiting import wait_for
 
 from enforcer.cli.main import main
 from enforcer.cluster.pacemaker import corosync
-from enforcer.cluster.pacemaker.pacemaker import PacemakerView
 from enforcer.daemon import assembly
 from enforcer.daemon.prepare.commands import Commands
 from enforcer.kernel import abi
@@ -25,6 +24,7 @@ from enforcer.util.clock import boot_ns
 from tools.rig import HANG_S
 from tools.rig.disks import Does
 from tools.rig.gate import c_text
+from tools.rig.pacemaker import pacemaker_view
 
 
 class Slow:
@@ -160,7 +160,7 @@ def test_a_slow_cluster_manager_is_named(play, monkeypatch):
         raise OSError("corosync is not running")
 
     monkeypatch.setattr(corosync, "_Libraries", no_corosync)
-    monkeypatch.setattr(assembly, "make_view", lambda *_: PacemakerView(lambda _: None, lease_store=False))
+    monkeypatch.setattr(assembly, "make_view", lambda *_: pacemaker_view(lambda _: None, lease_store=False))
 
     async def scenario(slow):
         answers = threading.Event()

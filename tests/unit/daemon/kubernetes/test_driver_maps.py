@@ -15,7 +15,7 @@ from lab_node import DISK, SAN, SECOND, A, B, disk, run
 from enforcer.daemon.devices.guard.passive_maps import PassiveMaps
 from enforcer.daemon.kubernetes import driver_maps
 from enforcer.daemon.kubernetes.driver_maps import DriverMaps
-from enforcer.daemon.requests.judge import PodStages
+from enforcer.daemon.requests.judge import NO_PODS
 from enforcer.model.disks.resource import DevNum
 from enforcer.policy.rules import Match, RuleMode
 from enforcer.storage import dmtable
@@ -41,7 +41,7 @@ def maps(court, node, monkeypatch):
     monkeypatch.setattr(dmtable, "named", lambda _disks, told: replace(court.table, targets=told.targets))
     made = PassiveMaps(node.devices, node.current, node.disks)
     stage = DriverMaps(SimpleNamespace(await_shared_block=waits), made, node.devices, node.leases, node.disks)
-    court.pods = PodStages(load=stage.load)
+    court.pods = replace(NO_PODS, load=stage.load)
     court.table = PLAIN
     return made
 
@@ -95,7 +95,7 @@ def test_a_map_in_use_gets_a_new_table_under_its_lease(court, node, maps):
 
 def test_a_table_on_a_leased_disk_does_not_wait_for_a_silent_api_server(court, node, maps, monkeypatch):
     silent = SimpleNamespace(await_shared_block=lambda _: asyncio.Event().wait())
-    court.pods = PodStages(load=DriverMaps(silent, maps, node.devices, node.leases, node.disks).load)
+    court.pods = replace(NO_PODS, load=DriverMaps(silent, maps, node.devices, node.leases, node.disks).load)
     monkeypatch.setattr(driver_maps, "FIND_S", 0)
     run(node.take(node.there[SECOND]))
     assert court.judge(TABLE)[1].token

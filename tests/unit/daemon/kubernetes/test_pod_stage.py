@@ -14,7 +14,7 @@ from enforcer.audit.read.view import Record
 from enforcer.cli.views import words
 from enforcer.daemon.kubernetes.pod_notes import PodNotes
 from enforcer.daemon.kubernetes.pod_stage import PodStage
-from enforcer.daemon.requests.judge import PodStages
+from enforcer.daemon.requests.judge import NO_PODS
 from enforcer.daemon.usage import lent_flags
 from enforcer.daemon.usage.lent_flags import LentFlags
 from enforcer.kernel.abi import AskFlag
@@ -43,7 +43,7 @@ class Kubelet:
         self.mounts()
         self.flags = self.new_flags()
         self.stage = PodStage(self.find, node.devices.catalogue, self.flags, node.disks)
-        court.pods = PodStages(self.stage.recognise, self.stage.share, probe=self.stage.probe)
+        court.pods = replace(NO_PODS, recognise=self.stage.recognise, share=self.stage.share, probe=self.stage.probe)
 
     def new_flags(self):
         node = self.node

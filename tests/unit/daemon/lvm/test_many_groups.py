@@ -21,7 +21,9 @@ def questions_for_one_look(root: Path, count: int) -> int:
         dev = DevNum(240, number)
         known[dev] = SimpleNamespace(device=Device(dev, f"sd{number}", (), ()))
         disks.heads[dev] = labels.group_head(f"vg{number}", (labels.Volume("plain"),), f"sd{number}", "")
-    groups = Groups(SimpleNamespace(known=known, above=lambda dev: asked.append(dev) or []), disks)
+    groups = Groups(
+        SimpleNamespace(known=known, above=lambda dev: asked.append(dev) or []), disks, are_copies=lambda _: False
+    )
 
     async def look_at_each() -> None:
         for dev in known:

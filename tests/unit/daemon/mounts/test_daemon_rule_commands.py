@@ -41,7 +41,9 @@ class Site:
         command = (self.program(text, mode), *arguments)
         rule = replace(SAN, on_mounted=command, on_gone=command)
         policy = CurrentPolicy(Policy(rules=(rule,)))
-        return RuleCommands("node-1", policy, lambda _kind, sentence, _facts: self.failures.append(sentence))
+        return RuleCommands(
+            "node-1", policy, lambda _kind, sentence, _facts: self.failures.append(sentence), failures=None
+        )
 
     def lines(self, name: str = "told") -> list[str]:
         path = self.where / name

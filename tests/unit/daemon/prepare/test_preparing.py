@@ -284,7 +284,7 @@ def test_a_step_that_is_ended_leaves_nothing_running(site: Site) -> None:
     program.chmod(0o755)
 
     async def scenario() -> None:
-        running = asyncio.create_task(Commands(scopes=False).run((str(program),), 60))
+        running = asyncio.create_task(Commands(scopes=False, failures=None).run((str(program),), 60))
         await until(child.exists)
         running.cancel()
         await asyncio.wait({running})
@@ -359,7 +359,7 @@ def test_only_who_has_the_kernels_leave_to_mount_a_disk_counts(tmp_path: Path) -
 
 def test_a_child_of_a_step_is_known_by_its_environment() -> None:
     async def scenario() -> None:
-        said = await Commands(scopes=False).run(("/bin/sh", "-c", "echo $$; exec sleep 0.1"), 10)
+        said = await Commands(scopes=False, failures=None).run(("/bin/sh", "-c", "echo $$; exec sleep 0.1"), 10)
         assert said.code == 0
 
     run(scenario())

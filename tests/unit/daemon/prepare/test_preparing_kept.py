@@ -241,7 +241,7 @@ def test_nobody_is_logged_out_of_a_target_whose_disk_somebody_uses(
     undo = prepare_run.Undo(f"iscsi {target}", ("touch", str(logout)), 10, True)
 
     async def taken_back() -> list[str]:
-        one = prepare_run.Run((), Commands(scopes=False), site.runs)
+        one = prepare_run.Run((), Commands(scopes=False, failures=None), site.runs)
         one.undos = [undo]
         return await one.take_back()
 

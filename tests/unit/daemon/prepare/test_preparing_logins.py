@@ -26,7 +26,7 @@ class Initiator(Commands):
     """Answers as iscsiadm does, and keeps its sessions as sysfs does. ``codes``: of logins that fail."""
 
     def __init__(self, where: Path) -> None:
-        super().__init__(scopes=False)
+        super().__init__(scopes=False, failures=None)
         self.where, self.codes, self.done = where, dict[str, int](), list[str]()
 
     def session(self, portal: str, state: str = "LOGGED_IN") -> None:
@@ -53,7 +53,9 @@ class Initiator(Commands):
     def there_and_back(self, portal: str = "", target: str = TARGET) -> Run:
         async def play() -> Run:
             work = work_of(Step(StepKind.ISCSI, (target,), 30, portal=portal), {})
-            run = Run([work], self, Runs(self.where, lambda *_: None, lambda _: False))
+            run = Run(
+                [work], self, Runs(self.where, lambda *_: None, lambda _: False, commands=Commands(failures=None))
+            )
             await run.go()
             assert await run.take_back() == []
             return run

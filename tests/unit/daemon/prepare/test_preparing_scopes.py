@@ -21,6 +21,6 @@ def test_a_systemd_run_that_can_expand_is_told_not_to(
     program.write_text(f'#!/bin/sh\n[ "$1" = --help ] && echo "usage {OPTION * knows}" || echo "$@"\n')
     program.chmod(0o755)
     monkeypatch.setitem(commands._ENVIRONMENT, "PATH", str(tmp_path))
-    ended = asyncio.run(commands.Commands(scopes=True).run(("/bin/true", "$HOME"), 60))
+    ended = asyncio.run(commands.Commands(scopes=True, failures=None).run(("/bin/true", "$HOME"), 60))
     options, _, command = ended.heard.decode().partition(" -- ")
     assert (f"{OPTION}=no" in options, command) == (knows, "/bin/true $HOME\n")

@@ -31,7 +31,7 @@ def restored(node, run_dir):
 def test_a_node_whose_list_of_names_is_damaged_does_not_report_to_a_restored_store(node, tmp_path):
     (tmp_path / NAMED).write_text("{")
     client = LeaseClient(node.store, ME, lambda: None, multi_attached=None)
-    rebuild = StoreRebuild(client, node.devices, node.leases, restored(node, tmp_path), lambda *_: None)
+    rebuild = StoreRebuild(client, node.devices, node.leases, restored(node, tmp_path), lambda *_: None, pools=None)
     with pytest.raises(StoreStopped, match="is damaged"):
         run(rebuild._gather())
 

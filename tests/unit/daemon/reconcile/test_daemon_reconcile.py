@@ -472,7 +472,12 @@ def test_the_class_of_an_error_tells_status_that_the_session_is_missing(
         raise error
 
     def no_session() -> bool:
-        return "no_session" in of_store(turn.node.store, turn.state, turn.conflicts)["store"]
+        return (
+            "no_session"
+            in of_store(
+                turn.node.store, turn.state, turn.conflicts, keeper_runs=lambda: True, granted_ttl_s=lambda: None
+            )["store"]
+        )
 
     with monkeypatch.context() as patch:
         patch.setattr(turn.node.store, "publish", fail)

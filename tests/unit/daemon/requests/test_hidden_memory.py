@@ -13,7 +13,7 @@ from types import SimpleNamespace
 from typing import Any, NoReturn
 
 import pytest
-from lab_court import TABLE, Court, entry, refuses
+from lab_court import TABLE, Court, entry, outdated_watch_of, refuses
 from lab_node import A2, DISK, PART, SECOND, A, run
 from lab_pool_site import Site
 
@@ -53,7 +53,17 @@ def records(court: Court, verdict: Verdict, *events: tuple[EventKind, dict[str, 
     found: list[Verdict] = []
     recorder: Any = SimpleNamespace(verdict=lambda _intent, verdict, *_: found.append(verdict))
     node = court.node
-    reactions = Reactions(node.devices, node.leases, node.current, recorder, "fake", print, late={5: verdict}.get)
+    reactions = Reactions(
+        node.devices,
+        node.leases,
+        node.current,
+        recorder,
+        "fake",
+        print,
+        late={5: verdict}.get,
+        adopted=lambda: True,
+        outdated=outdated_watch_of(node),
+    )
     for kind, more in events:
         numbers = dict.fromkeys(("at_ns", "tid", "tgid", "uid", "start_ns", "mode", "error", "mount_ns"), 0)
         rest = {"intent": 5, "state": GuardState.FREE, "flags": EventFlag(0), "syscall_nr": 16}

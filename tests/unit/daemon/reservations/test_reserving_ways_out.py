@@ -63,7 +63,9 @@ def clear(node, answer="yes\n", *, force=False, socket="/nonexistent"):
     said = io.StringIO()
     answers = io.StringIO(answer) if isinstance(answer, str) else answer
     try:
-        ClearKeys(leftovers(node), LUN.lun, ["one"], Client(socket), Output(said)).run(force=force, answers=answers)
+        ClearKeys(leftovers(node), LUN.lun, ["one"], Client(socket), Output(said), record=lambda *_: None).run(
+            force=force, answers=answers
+        )
     except EnforcerError as error:
         return said.getvalue(), f"{error}; {error.hint}"
     return said.getvalue(), ""

@@ -51,7 +51,7 @@ class Lab:
         session: Any = SimpleNamespace(left_s=lambda: None)
         conflicts: Any = SimpleNamespace(known=self.conflicts)
         own = OwnDevices(self.node.devices, self.node.leases, self.node.tables, session, ME.node)
-        verb = LayersVerb(own, self.node.store, self.view, conflicts, self.disks)
+        verb = LayersVerb(own, self.node.store, self.view, conflicts, self.disks, places=None)
         answer: dict[str, Any] = json.loads(json.dumps(run(verb.answer(request))))
         return answer
 

@@ -243,6 +243,7 @@ def test_a_use_under_a_lease_of_readers_is_reported_as_a_writer(court: Court, no
         node.leases,
         names,
         lambda *_: None,
+        pools=None,
     )
     read(court)
     assert [lease.mode for lease in run(rebuild._gather()).uses] == [Mode.PR]

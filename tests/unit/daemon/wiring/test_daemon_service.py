@@ -33,7 +33,7 @@ def told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> socket.socket:
 
 
 def test_a_daemon_is_ready_once_it_enforces_and_tells_its_end_first(lab: Lab, told: socket.socket) -> None:
-    service = Service(lab.how(), lab.gate.in_force())
+    service = Service(lab.how(), lab.gate.in_force(), ready=lambda: None)
 
     async def scenario() -> None:
         running = asyncio.create_task(service.run())
@@ -47,14 +47,14 @@ def test_a_daemon_is_ready_once_it_enforces_and_tells_its_end_first(lab: Lab, to
 
 
 def test_a_daemon_that_cannot_start_is_never_ready(lab: Lab, told: socket.socket) -> None:
-    service = Service(lab.how(), FakeGate("enforce").in_force())
+    service = Service(lab.how(), FakeGate("enforce").in_force(), ready=lambda: None)
     with pytest.raises(EnforcerError, match="cannot enforce"):
         run(service.run())
     assert told.recv(99) == b"STOPPING=1"
 
 
 def test_a_reload_during_the_start_is_done_when_the_daemon_is_ready(lab: Lab) -> None:
-    service = Service(lab.how(), lab.gate.in_force())
+    service = Service(lab.how(), lab.gate.in_force(), ready=lambda: None)
 
     async def scenario() -> None:
         service.reload()

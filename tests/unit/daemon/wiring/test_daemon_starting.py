@@ -84,7 +84,7 @@ def test_the_anchor_outlasts_a_time_without_processor(tmp_path: Path, monkeypatc
     program = tmp_path / abi.SERVED / "anchor"
     program.parent.mkdir()
     shutil.copy("/bin/sh", program)
-    server, started = upcall.UpcallServer(tmp_path), list[str]()
+    server, started = upcall.UpcallServer(tmp_path, must_wait=lambda _tid: False), list[str]()
 
     async def starved(it: subprocess.Popen[bytes]) -> None:
         monkeypatch.setattr(anchor, "start", lambda path: started.append(path) or it.pid)

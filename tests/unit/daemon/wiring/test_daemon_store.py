@@ -40,9 +40,19 @@ def test_the_view_of_the_settings_knows_whether_a_store_for_several_nodes_stands
         policy_dirs = ["{tmp_path}"]
     """
     nowhere: Any = None
-    view = make_view(parse(text), nowhere, nowhere)
+    view = make_view(parse(text), nowhere, nowhere, disks=None, configured=lambda _: None, named=lambda *_: None)
     assert isinstance(view, PacemakerView) and view._lease_store is lease_store
-    assert isinstance(make_view(parse(text.replace('"pacemaker"', '"none"')), nowhere, nowhere), NoCluster)
+    assert isinstance(
+        make_view(
+            parse(text.replace('"pacemaker"', '"none"')),
+            nowhere,
+            nowhere,
+            disks=None,
+            configured=lambda _: None,
+            named=lambda *_: None,
+        ),
+        NoCluster,
+    )
 
 
 @pytest.mark.parametrize(("attached_by", "shared"), [("fc", True), ("local", False)])
@@ -72,7 +82,7 @@ def test_a_sanlock_store_is_the_one_of_the_settings_and_its_disk_is_never_guarde
         policy_dirs = ["{tmp_path}/policy"]
     """
     settings = parse(text)
-    store = make_store(settings, Holder("node-1", "boot-1", "s1"), None, Guarantees())
+    store = make_store(settings, Holder("node-1", "boot-1", "s1"), None, Guarantees(sources=None))
     assert (store.name, store.ttl_s) == ("sanlock", None)
     assert settings.store.renews, "its leases have a deadline in the kernel"
     assert settings.store.deadlines().ttl_s == 40

@@ -23,6 +23,7 @@ from lab_reconciling import Round
 from enforcer.cli.commands.who import select
 from enforcer.cluster.view import NoCluster
 from enforcer.daemon.devices.peers.other_names import OtherNames
+from enforcer.daemon.leases.store_state import StoreState
 from enforcer.daemon.status.own_devices import OwnDevices
 from enforcer.daemon.status.verbs import Who
 from enforcer.kernel.abi import GuardState
@@ -246,7 +247,9 @@ def test_who_shows_older_nodes_and_what_is_different_behind_one_name(turn: Round
         await turn.go()
         session: Any = SimpleNamespace(left_s=lambda: None)
         own = OwnDevices(node.devices, node.leases, node.tables, session, ME.node)
-        answer: dict[str, Any] = await Who(ME, own, node.store, NoCluster(), turn.conflicts).answer({})
+        answer: dict[str, Any] = await Who(
+            ME, own, node.store, NoCluster(), turn.conflicts, unasked=None, places=None, state=StoreState()
+        ).answer({})
         return select(json.loads(json.dumps(answer)), "sda") | {"nodes": answer["nodes"]}
 
     (older,) = run(who())["nodes"]

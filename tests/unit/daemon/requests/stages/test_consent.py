@@ -135,11 +135,11 @@ def test_what_runs_here_already_is_leased_and_a_double_use_is_told(node: Node) -
     device = node.devices.known[SECOND].device
 
     async def scenario() -> None:
-        denied = await Consent(view, node.leases).take_in_use(device)
+        denied = await Consent(view, node.leases, lvm_programs=()).take_in_use(device)
         assert denied is not None and denied.reason == "fs is active on node-9"
         assert B in node.store.ours() and view.asked[0].running
         view.opinions = [Opinion(Stance.OBJECTS, "the cluster's state is unknown: corosync is not running")]
-        assert await Consent(view, node.leases).take_in_use(device) is None
+        assert await Consent(view, node.leases, lvm_programs=()).take_in_use(device) is None
 
     run(scenario())
 
@@ -179,7 +179,7 @@ def test_a_path_means_what_it_is_now(monkeypatch: pytest.MonkeyPatch, tmp_path: 
 
 def test_without_a_device_there_is_nothing_to_ask(node: Node) -> None:
     view = View([OBJECTS])
-    assert run(Consent(view, node.leases).ask(Request.of(mount(None)))) is GO_ON and view.asked == []
+    assert run(Consent(view, node.leases, lvm_programs=()).ask(Request.of(mount(None)))) is GO_ON and view.asked == []
 
 
 def test_the_view_is_told_which_task_asks(both: Both) -> None:

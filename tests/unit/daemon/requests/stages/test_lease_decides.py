@@ -22,6 +22,7 @@ from enforcer.model.disks.resource import Mode
 from enforcer.model.intent import Effect
 from enforcer.model.node_state import Guard, LunGuard
 from enforcer.util.errors import StoreUnavailable
+from tools.rig.pacemaker import pacemaker_view
 
 THIRD = replace(OTHER, node="node-3", boot_id="boot-3")
 WHOLE = Votes(1, quorate=True, two_node=False, total=2, expected=2)
@@ -43,7 +44,7 @@ class Cluster:
         self.disk.content, self.store.name = lambda _: bytes(len(PV)), "etcd"
         self.members = [("here", 1, "true"), (OTHER.node, 2, "true")]
         self.votes, self.caller, self.reads = WHOLE, Caller("fs", "start", pid=7), 0
-        self.view = court.view = pacemaker.PacemakerView(lambda _: Place(SECOND, (B,)), lease_store=True)
+        self.view = court.view = pacemaker_view(lambda _: Place(SECOND, (B,)), lease_store=True)
         monkeypatch.setattr(self.view._corosync, "votes", self._votes)
         monkeypatch.setattr(pacemaker, "caller", lambda _tid: self.caller)
         monkeypatch.setattr(pacemaker, "_output", self._output)
