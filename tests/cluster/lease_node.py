@@ -23,6 +23,7 @@ from enforcer.stores.etcd.session import EtcdSession
 from enforcer.stores.etcd.store import EtcdStore
 from enforcer.util.errors import EnforcerError, StoreUnavailable
 from tools.rig.pacemaker import pacemaker_view
+from tools.rig.stores import make_etcd_store
 
 TTL_S = 10
 CLUSTER = "lab"
@@ -59,7 +60,7 @@ async def want(url: str, lun: str, signal_file: str = "/") -> None:
     client = EtcdClient([url])
     session = EtcdSession(client, CLUSTER, me, ttl_s=TTL_S)
     await opened(session)
-    store = EtcdStore(client, CLUSTER, me, session=lambda: session.facts, ttl_s=TTL_S)
+    store = make_etcd_store(client, CLUSTER, me, session=lambda: session.facts, ttl_s=TTL_S)
     view = pacemaker_view(lambda path: None, lease_store=True, power_agents=["fence_lab"])
     fencings = ManagerFencings(
         view, store, me.node, lambda *_: None, with_facts=lambda *_: None, users=tuple, shared_store=True
@@ -80,7 +81,7 @@ async def want(url: str, lun: str, signal_file: str = "/") -> None:
 async def confirm(url: str, node: str, boot_id: str) -> None:
     """What ``enforcer fence confirm`` has the daemon do."""
     me = Holder("administrator", str(uuid.uuid4()), "session")
-    store = EtcdStore(EtcdClient([url]), CLUSTER, me, session=lambda: None, ttl_s=TTL_S)
+    store = make_etcd_store(EtcdClient([url]), CLUSTER, me, session=lambda: None, ttl_s=TTL_S)
     await store.fence_confirm(node, boot_id, "administrator")
 
 

@@ -16,8 +16,8 @@ from enforcer.settings import Store
 from enforcer.stores.etcd.connection.access import EtcdAccess
 from enforcer.stores.etcd.connection.api import Etcd, get_prefix
 from enforcer.stores.etcd.session import SessionFacts
-from enforcer.stores.etcd.store import EtcdStore
 from enforcer.util.errors import StoreUnavailable
+from tools.rig.stores import make_etcd_store
 
 ROOT = "/enforcer/test/"
 
@@ -46,7 +46,7 @@ def refusal(store: Store, *, hangs_up: bool = False) -> StoreUnavailable:
             await Etcd(access).read([get_prefix(ROOT)], budget_s=budget_s)
         assert hangs_up or time.monotonic() - begun < budget_s, "a refusal needs no patience"
         me = Holder("n", "b", "s")
-        leases = EtcdStore(access, "test", me, session=lambda: SessionFacts(1, 1, 9), ttl_s=9)
+        leases = make_etcd_store(access, "test", me, session=lambda: SessionFacts(1, 1, 9), ttl_s=9)
         denied = await leases.acquire(frozenset({Claim(ResourceId("a"))}), {}, budget_s=budget_s)
         assert denied == Denied(Standing.UNKNOWN, str(told.value), remedy=told.value.hint)
         assert told.value.hint

@@ -30,7 +30,6 @@ from enforcer.stores.attendance import Attendance
 from enforcer.stores.etcd.connection.access import EtcdAccess
 from enforcer.stores.etcd.connection.client import EtcdCaller, EtcdClient
 from enforcer.stores.etcd.session import EtcdSession
-from enforcer.stores.etcd.store import EtcdStore
 from enforcer.stores.external.store import ExternalStore
 from enforcer.stores.kubernetes.connection.api import Api
 from enforcer.stores.kubernetes.session import KubernetesSession
@@ -39,6 +38,7 @@ from enforcer.stores.sanlock.store import SanlockStore
 from enforcer.stores.sqlite import SqliteStore
 from tools.lab.servers.etcd import program
 from tools.lab.servers.ports import free_ports
+from tools.rig.stores import make_etcd_store
 
 GFS_CLUSTERD = Path(__file__).resolve().parents[2] / "tools/examples/gfs_clusterd.py"
 
@@ -214,7 +214,7 @@ class Cluster:
             )
             live = EtcdSession(client, self.cluster, holder, ttl_s=self.ttl_s, former_names=former_names)
             await live.open()
-            store = EtcdStore(
+            store = make_etcd_store(
                 client,
                 self.cluster,
                 holder,

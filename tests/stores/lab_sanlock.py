@@ -16,6 +16,7 @@ from enforcer.stores.sanlock.client import SanlockDaemon, Space
 from enforcer.stores.sanlock.records import Records
 from enforcer.stores.sanlock.store import SanlockStore
 from tools.lab.servers.sanlock import SanlockHosts, create
+from tools.rig.stores import make_sanlock_store
 
 IO_TIMEOUT_S = 1
 HOSTS, BODY_BYTES = 8, 1 << 16
@@ -59,7 +60,7 @@ class Disk:
         number = number or self.numbers.setdefault(holder.node, len(self.numbers) + 1)
         state = self.place / f"state-{number}"
         state.mkdir(exist_ok=True)
-        store = SanlockStore(holder, self.space(number), state, socket=self.hosts.host(number).socket, **options)
+        store = make_sanlock_store(holder, self.space(number), state, socket=self.hosts.host(number).socket, **options)
         await store.open()
         self.joined.add(number)
         async with asyncio.timeout(JOIN_S):

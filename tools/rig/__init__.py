@@ -11,6 +11,7 @@ mapper.py      device-mapper
 labels.py      the bytes of LVM, md, bcache, btrfs, ext4 and a partition table
 initramfs.py   the bytes of an initramfs
 array.py       a storage array with persistent reservations
+stores.py      the etcd and sanlock stores, without a daemon
 pacemaker.py   the view of Pacemaker, without a daemon
 many_luns.py   a whole machine with many LUNs
 group.py       a whole machine with a volume group

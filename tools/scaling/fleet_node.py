@@ -40,6 +40,7 @@ from enforcer.stores.kubernetes.session import KubernetesSession
 from enforcer.stores.kubernetes.store import KubernetesStore
 from tools.rig.disks import Disks
 from tools.rig.leases import ignore, lab_leases, no_bystanders, no_outdated_stacks
+from tools.rig.stores import make_etcd_store
 from tools.rig.tables import DictTables
 from tools.scaling.traffic import CountingClient
 
@@ -86,7 +87,7 @@ class Member(Node):
         self.holder = Holder(name, name.rjust(36, "0"), name.rjust(32, "0"))
         self.client = CountingClient(site.endpoints, node=name, per_try_s=WITHIN_S)
         self.session = EtcdSession(self.client, site.cluster, self.holder, ttl_s=TTL_S)
-        self.store = EtcdStore(
+        self.store = make_etcd_store(
             self.client, site.cluster, self.holder, session=lambda: self.session.facts, ttl_s=float(TTL_S)
         )
 

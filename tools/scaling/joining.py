@@ -30,6 +30,7 @@ from enforcer.stores.sanlock.client import SanlockDaemon, Space
 from enforcer.stores.sanlock.store import SanlockStore
 from tools.lab.kubernetes.control_plane import ControlPlane
 from tools.lab.servers.sanlock import SanlockHosts, create
+from tools.rig.stores import make_etcd_store, make_sanlock_store
 
 Server = str | SanlockHosts | ControlPlane  # a text is the URL of an etcd
 TTL_S = 600  # nobody renews a session here
@@ -65,7 +66,7 @@ async def _etcd(url: str, cluster: str, run_dir: Path, stack: AsyncExitStack) ->
     await theirs.open()
     ours = EtcdSession(client, cluster, holder("node-1", run_dir), ttl_s=TTL_S, tiers=_TIERS)
     write_session(run_dir, await ours.open(), "", _TIERS)
-    other = EtcdStore(client, cluster, _OTHER, session=lambda: theirs.facts, ttl_s=TTL_S)
+    other = make_etcd_store(client, cluster, _OTHER, session=lambda: theirs.facts, ttl_s=TTL_S)
     return Joined({"kind": "etcd", "cluster": cluster, "endpoints": [url], "ttl": f"{TTL_S}s"}, other)
 
 
@@ -76,7 +77,7 @@ async def etcd_peer(joined: Joined, number: int, stack: AsyncExitStack) -> EtcdS
     cluster, who = str(joined.settings["cluster"]), Holder(f"node-{number}", f"boot-{number}", f"session-{number}")
     session = EtcdSession(client, cluster, who, ttl_s=TTL_S)
     await session.open()
-    return EtcdStore(client, cluster, who, session=lambda: session.facts, ttl_s=TTL_S)
+    return make_etcd_store(client, cluster, who, session=lambda: session.facts, ttl_s=TTL_S)
 
 
 async def _sanlock(hosts: SanlockHosts, cluster: str, where: Path, stack: AsyncExitStack) -> Joined:
@@ -96,7 +97,7 @@ async def _sanlock(hosts: SanlockHosts, cluster: str, where: Path, stack: AsyncE
             await asyncio.sleep(0.05)
     on_our_host = partial(SanlockStore, socket=hosts.host(1).socket)
     stack.enter_context(mock.patch.object(sanlock_store, "SanlockStore", on_our_host))
-    other = SanlockStore(_OTHER, theirs, where, socket=hosts.host(2).socket)
+    other = make_sanlock_store(_OTHER, theirs, where, socket=hosts.host(2).socket)
     stack.push_async_callback(other.close)
     await other.open()
     settings = {"kind": "sanlock", "cluster": cluster, "device": str(image), "host_id": 1, "io_timeout": "1s"}

@@ -22,12 +22,21 @@ from enforcer.stores.sanlock.store import SanlockStore
 async def visited(settings: Settings, me: Holder) -> AsyncIterator[LeaseStore | None]:
     """Yield None if this node is not in sanlock's lock space. Raises EnforcerError, OSError."""
     access, paths, cluster = make_access(settings), settings.paths, settings.store.cluster
+    guarantees = Guarantees(sources=None)
     store: LeaseStore
     if isinstance(access, EtcdAccess):  # after a rebuild, the daemon's store answers only once its process has reported
         same, run_dir = SameCluster(access, Path(paths.state_dir), cluster, me.node), Path(paths.run_dir)
-        store = EtcdStore(same, cluster, me, session=lambda: read_session(run_dir)[0], ttl_s=settings.store.ttl_s)
+        store = EtcdStore(
+            same,
+            cluster,
+            me,
+            session=lambda: read_session(run_dir)[0],
+            ttl_s=settings.store.ttl_s,
+            guarantee=guarantees.of,
+            arm=guarantees.arm,
+        )
     else:
-        store = make_store(settings, me, access, Guarantees(sources=None))
+        store = make_store(settings, me, access, guarantees)
     try:
         if isinstance(store, SanlockStore):
             yield store if await store.open_if_joined() else None

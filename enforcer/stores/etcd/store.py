@@ -146,9 +146,9 @@ class EtcdStore(
         *,
         session: Callable[[], SessionFacts | None],
         ttl_s: float,
-        guarantee: Callable[[frozenset[ResourceId]], Guarantee] = lambda _: Guarantee.NONE,
+        guarantee: Callable[[frozenset[ResourceId]], Guarantee],
         preempts: bool = True,
-        arm: Callable[[Collection[ResourceId], Guarantee], Guarantee] = lambda _, promised: promised,
+        arm: Callable[[Collection[ResourceId], Guarantee], Guarantee],
     ) -> None:
         """``guarantee``: what a lease of these resources, granted now, may promise to whoever waits for its end.
 

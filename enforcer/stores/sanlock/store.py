@@ -95,9 +95,9 @@ class SanlockStore(Attended, HasPaths, HasRosters, KeepsCleanReleases, Retires):
         state_dir: Path,
         *,
         socket: str = SOCKET,
-        guarantee: Callable[[frozenset[ResourceId]], Guarantee] = lambda _: Guarantee.NONE,
+        guarantee: Callable[[frozenset[ResourceId]], Guarantee],
         root: Path = Path("/"),
-        former_names: tuple[str, ...] = (),
+        former_names: tuple[str, ...],
     ) -> None:
         """``guarantee``: what a lease of these resources, granted now, may promise. Only a reservation counts.
 

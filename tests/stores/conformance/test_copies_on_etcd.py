@@ -23,9 +23,9 @@ from enforcer.stores.etcd.connection.api import Etcd, get_prefix, put
 from enforcer.stores.etcd.connection.client import EtcdClient
 from enforcer.stores.etcd.records import Layout
 from enforcer.stores.etcd.session import EtcdSession
-from enforcer.stores.etcd.store import EtcdStore
 from tools.lab.servers.backups import Backup
 from tools.lab.servers.etcd import EtcdServer
+from tools.rig.stores import make_etcd_store
 
 DISK = frozenset({Claim(ResourceId("a"))})
 
@@ -52,7 +52,7 @@ class Boot:
         found.remember()
         self.me, self.place, self.client = found.holder, place, EtcdClient([url], per_try_s=10)
         self.session = EtcdSession(self.client, cluster, self.me, ttl_s=600)
-        self.store = EtcdStore(self.client, cluster, self.me, session=lambda: self.session.facts, ttl_s=600)
+        self.store = make_etcd_store(self.client, cluster, self.me, session=lambda: self.session.facts, ttl_s=600)
 
     async def gets_the_disk(self) -> bool:
         await self.session.open()

@@ -22,12 +22,12 @@ from enforcer.stores.etcd.connection.api import Etcd, delete_prefix
 from enforcer.stores.etcd.connection.client import EtcdClient
 from enforcer.stores.etcd.same_cluster import SameCluster
 from enforcer.stores.etcd.session import EtcdSession
-from enforcer.stores.etcd.store import EtcdStore
 from enforcer.stores.rebuilding import Report
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import EnforcerError, LeaseLost, StoreStopped
 from tools.lab.servers.backups import WAYS, Backup
 from tools.lab.servers.etcd import EtcdServer
+from tools.rig.stores import make_etcd_store
 
 pytestmark = pytest.mark.thorough
 NAMES = ("node-1", "node-2", "node-3")
@@ -60,7 +60,7 @@ class Node(lab_asking.Node):
             for grants in (False, True)
         )
         session = EtcdSession(keeper, "san", me, ttl_s=3600)
-        return cls(me, EtcdStore(daemon, "san", me, session=lambda: session.facts, ttl_s=3600), session)
+        return cls(me, make_etcd_store(daemon, "san", me, session=lambda: session.facts, ttl_s=3600), session)
 
     async def round(self) -> str:
         """Return what is wrong with the store."""

@@ -16,8 +16,8 @@ from lab_waiting import until
 from enforcer.keeper.renewals import follow
 from enforcer.model.lease import Holder
 from enforcer.settings import Store, StoreKind
-from enforcer.stores.sanlock.store import SanlockStore
 from enforcer.util.clock import boot_ns
+from tools.rig.stores import make_sanlock_store
 
 pytestmark = pytest.mark.thorough
 
@@ -111,7 +111,7 @@ def test_the_io_timeout_of_who_joined_first_counts_after_every_start_of_ours(tmp
 
     async def run_once(session: str) -> None:
         socket, ours = sanlock_hosts.host(1).socket, replace(disk.space(1), io_timeout_s=20)
-        store = SanlockStore(Holder("node-1", "boot", session), ours, tmp_path / "state", socket=socket)
+        store = make_sanlock_store(Holder("node-1", "boot", session), ours, tmp_path / "state", socket=socket)
         await store.open()
         await until(lambda: not store.trouble)
         chosen = Store(StoreKind.SANLOCK, cluster=disk.name, device=disk.device, host_id=1, io_timeout_s=20.0)

@@ -20,9 +20,9 @@ from enforcer.model.lease import Claim, Granted, Guarantee, Holder, Liveness
 from enforcer.stores.sanlock import initialise
 from enforcer.stores.sanlock.area import BODIES_AT, LOCK, LOCK_AT, Area
 from enforcer.stores.sanlock.client import SanlockDaemon, Space
-from enforcer.stores.sanlock.store import SanlockStore
 from enforcer.util.errors import LeaseLost, StoreUnavailable
 from tools.lab.machines.faulty_disk import FaultyDisk
+from tools.rig.stores import make_sanlock_store
 
 pytestmark = [pytest.mark.thorough, pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount the disk")]
 
@@ -46,7 +46,7 @@ class Pair:
     async def open(self, number):
         host, me = self.hosts.host(number), Holder(f"node-{number}", f"boot-{number}", "s")
         space = Space("c", self.disk.device(number), number, IO_TIMEOUT_S)
-        store = SanlockStore(me, space, host.place, socket=host.socket, guarantee=lambda _: Guarantee.RESERVATION)
+        store = make_sanlock_store(me, space, host.place, socket=host.socket, guarantee=lambda _: Guarantee.RESERVATION)
         await store.open()
         return store
 

@@ -14,8 +14,8 @@ from enforcer.model.disks.resource import ResourceId
 from enforcer.model.lease import Claim, Granted, Holder
 from enforcer.stores.sanlock import joining
 from enforcer.stores.sanlock.client import Space
-from enforcer.stores.sanlock.store import SanlockStore
 from tools.lab.servers.sanlock import SanlockHost
+from tools.rig.stores import make_sanlock_store
 
 pytestmark = pytest.mark.thorough
 ME = Holder("node-1", "boot", "s")
@@ -48,7 +48,7 @@ def test_a_join_without_wdmd_gives_the_reason_and_ends_when_that_is_fixed(disk, 
         disk.hosts.release, disk.hosts.options = release, ("-w", "1")
         await disk.format()
         host = disk.hosts.host(1)
-        store = SanlockStore(ME, disk.space(1), disk.place, socket=host.socket)
+        store = make_sanlock_store(ME, disk.space(1), disk.place, socket=host.socket)
         await store.open()
         await comes(lambda: "cannot join" in store.join_failure)
         assert "wdmd does not run" in (await take(store)).reason
@@ -78,7 +78,9 @@ def test_a_join_waits_a_limited_time_for_the_multipath_map_but_a_holder_does_not
 
     async def started(map_s):
         monkeypatch.setattr(joining, "_MAP_S", map_s)
-        store = SanlockStore(ME, Space(disk.name, str(link), 1, 1), root, socket=disk.hosts.host(1).socket, root=root)
+        store = make_sanlock_store(
+            ME, Space(disk.name, str(link), 1, 1), root, socket=disk.hosts.host(1).socket, root=root
+        )
         await store.open()
         return store
 
@@ -106,7 +108,7 @@ def test_a_join_waits_a_limited_time_for_the_multipath_map_but_a_holder_does_not
 def test_a_daemon_with_another_link_to_the_disk_goes_on_in_the_running_session(disk):
     async def scenario():
         await (await disk.open(ME)).close()
-        store = SanlockStore(ME, Space(disk.name, str(link), 1, 1), disk.place, socket=disk.hosts.host(1).socket)
+        store = make_sanlock_store(ME, Space(disk.name, str(link), 1, 1), disk.place, socket=disk.hosts.host(1).socket)
         await store.open()
         await comes(lambda: not store.trouble)
         assert isinstance(await take(store), Granted)

@@ -18,6 +18,7 @@ from enforcer.stores.sanlock.area import Area
 from enforcer.stores.sanlock.client import SanlockDaemon
 from enforcer.stores.sanlock.records import load
 from enforcer.stores.sanlock.store import SanlockStore
+from tools.rig.stores import make_sanlock_store
 
 pytestmark = pytest.mark.thorough
 
@@ -79,7 +80,7 @@ def test_a_state_is_small_and_ends_when_its_host_joins_again(sanlock_hosts: Sanl
         await two.close()
         await disk.leave(2)
         daemon = SanlockDaemon(sanlock_hosts.host(2).socket)
-        command = SanlockStore(holder("node-2"), disk.space(2), disk.place / "state-2", socket=daemon.path)
+        command = make_sanlock_store(holder("node-2"), disk.space(2), disk.place / "state-2", socket=daemon.path)
         assert not await command.open_if_joined()
         await command.close()
         assert disk.name not in [space.name for space in await daemon.spaces(budget_s=30)]

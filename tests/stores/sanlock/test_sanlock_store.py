@@ -24,6 +24,7 @@ from enforcer.stores.sanlock.client import SanlockDaemon, SanlockHold
 from enforcer.stores.sanlock.queue import TRIES
 from enforcer.stores.sanlock.store import SanlockStore
 from enforcer.util.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
+from tools.rig.stores import make_sanlock_store
 
 pytestmark = pytest.mark.thorough
 
@@ -400,7 +401,7 @@ def test_two_nodes_with_one_host_id_or_one_name_are_refused_at_start(
         await must_take(one, "a")
         await must_take(two, "b")
         for node, boot, number in (("node-3", "boot-3", 1), ("node-1", "boot-3", 3)):
-            other = SanlockStore(
+            other = make_sanlock_store(
                 Holder(node, boot, "s"), disk.space(number), tmp_path, socket=sanlock_hosts.host(3).socket
             )
             with pytest.raises(BadConfiguration, match="host id 1"):
@@ -417,9 +418,9 @@ def test_a_device_that_was_not_made_for_this_or_is_anothers_is_refused_at_start(
     async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
         disk.name = "another"
         with pytest.raises(BadConfiguration, match="is of the cluster"):
-            await SanlockStore(holder("node-3"), disk.space(3), tmp_path).open()
+            await make_sanlock_store(holder("node-3"), disk.space(3), tmp_path).open()
         scribble(disk, HEAD_AT, b"x")
         with pytest.raises(BadConfiguration, match="not a record area"):
-            await SanlockStore(holder("node-3"), disk.space(3), tmp_path).open()
+            await make_sanlock_store(holder("node-3"), disk.space(3), tmp_path).open()
 
     play(sanlock_hosts, tmp_path, scenario)

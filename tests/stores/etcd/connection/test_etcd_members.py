@@ -30,6 +30,7 @@ from enforcer.stores.etcd.store import EtcdStore
 from enforcer.util.clock import boot_ns
 from enforcer.util.errors import StoreUnavailable
 from tools.lab.servers.etcd import EtcdServer
+from tools.rig.stores import make_etcd_store
 
 TTL_S = 20  # longer than a member hangs here: see the test of issue 15247
 RENEW_S = 0.2
@@ -93,7 +94,7 @@ class Nodes:
             """
         keeper = Keeper(settings.parse(text))
         me = holder(name, run_dir)
-        store = EtcdStore(self.client(), self.name, me, session=lambda: read_session(run_dir)[0], ttl_s=TTL_S)
+        store = make_etcd_store(self.client(), self.name, me, session=lambda: read_session(run_dir)[0], ttl_s=TTL_S)
         kept = Kept(store, run_dir)
         keeper._write_deadline = lambda deadline: kept.deadlines.append((boot_ns(), deadline))
         keeping = asyncio.create_task(keeper.run())

@@ -33,6 +33,7 @@ from enforcer.stores.etcd.session import EtcdSession, SessionFacts
 from enforcer.stores.etcd.store import EtcdStore
 from enforcer.util.clock import boot_ns
 from tools.lab.servers.etcd import EtcdServer as Members
+from tools.rig.stores import make_etcd_store
 
 
 @dataclass
@@ -76,7 +77,7 @@ class NodeOne:
         if self._store is None:
             self._access = EtcdAccess(chosen)
             me = holder("node-1", self.where / "run")
-            self._store = EtcdStore(self._access, self.cluster, me, session=lambda: self.session, ttl_s=10)
+            self._store = make_etcd_store(self._access, self.cluster, me, session=lambda: self.session, ttl_s=10)
         self._access.change(chosen)
         answer = await self._store.acquire(frozenset({Claim(ResourceId("a"))}), {}, budget_s=30)
         await self._store.close()

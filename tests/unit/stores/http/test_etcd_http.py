@@ -19,8 +19,8 @@ from enforcer.model.lease import Claim, Denied, Holder
 from enforcer.stores.etcd.connection.api import Etcd, get_prefix
 from enforcer.stores.etcd.connection.client import EtcdClient, EtcdRefused
 from enforcer.stores.etcd.session import SessionFacts
-from enforcer.stores.etcd.store import EtcdStore
 from enforcer.util.errors import BadConfiguration, EnforcerError, StoreUnavailable
+from tools.rig.stores import make_etcd_store
 
 
 def talk(answer: bytes, speak: Callable[[EtcdClient], Awaitable[object]], *, then_hang: bool = False) -> object:
@@ -57,7 +57,7 @@ def http(body: bytes, status: str = "200 OK") -> bytes:
 
 async def acquire(client: EtcdClient) -> object:
     me = Holder("n", "b", "s")
-    store = EtcdStore(client, "c", me, session=lambda: SessionFacts(1, 1, 9), ttl_s=9)
+    store = make_etcd_store(client, "c", me, session=lambda: SessionFacts(1, 1, 9), ttl_s=9)
     return await store.acquire(frozenset({Claim(ResourceId("a"))}), {}, budget_s=0.04)
 
 
