@@ -373,7 +373,9 @@ def test_it_is_still_known_which_other_nodes_see_a_lun(version: Version) -> None
     async def hear(seen: dict[str, frozenset[str]]) -> None:
         told.update(seen)
 
-    asyncio.run(recall(SimpleNamespace(set_seen_by=hear), version.place / "stores/seen.json"))
+    asyncio.run(
+        recall(SimpleNamespace(classifier=SimpleNamespace(set_seen_by=hear)), version.place / "stores/seen.json")
+    )
     assert told == {lun: {"node-2"} for lun in version.load("stores/seen.json")} != {}
 
 
