@@ -33,10 +33,7 @@ daemon.reconcile daemon.boot_hold daemon.homes daemon.standby daemon.leftovers d
 daemon.wiring daemon install cli boot chart
 """
 RANK = {folder: rank for rank, folder in enumerate(["", *ORDER.split()])}
-BACKWARDS = {
-    ("daemon/requests/callers.py", "daemon.prepare"),
-    ("daemon/requests/stages/lease_stage.py", "daemon.pools"),
-}
+BACKWARDS = {("daemon/requests/callers.py", "daemon.prepare")}
 FOR_SETTINGS = (  # the keeper loads them
     *("linux", "settings", "policy.document", "policy.fields", "util.redact"),
     *("model.deadlines", "model.findings", "model.guarantee", "model.places"),
